@@ -1,6 +1,7 @@
 //! `tidemark query`: runs one SELECT on every database that matches a pattern, and prints all rows or none.
 
 mod double_quotes;
+mod word_use;
 
 use std::cell::Cell;
 use std::io::{self, BufWriter, Write as _};
@@ -249,7 +250,7 @@ fn combine(Rows { columns, rows, .. }: Rows, sql: &str) -> anyhow::Result<Rows> 
     }
     for word in &combined.strings {
         ensure!(
-            !double_quotes::is_used_as_column(sql, word),
+            !word_use::is_used_as_column(sql, word),
             "{}. The table is results({columns})",
             double_quotes::no_such_column(word)
         );

@@ -1,0 +1,272 @@
+//! Decides whether a query would be pointless if a double-quoted word in it were a string.
+//!
+//! The word's value is followed outwards, through parentheses, casts and conditional expressions, to the place that uses it. A string is
+//! pointless where a number is needed, and where the value should differ between rows.
+
+use std::ops::Range;
+
+use tidemark_protocol::sql::{Token, TokenKind, tokens, unquoted};
+
+const ARITHMETIC: [&str; 7] = ["+", "-", "*", "/", "%", "&", "~"];
+const COMPARISONS: [&str; 9] = ["<", ">", "=", "BETWEEN", "GLOB", "IN", "IS", "LIKE", "NOT"];
+const NUMERIC_FUNCTIONS: [&str; 7] = ["abs", "avg", "ceil", "floor", "round", "sum", "total"];
+/// These functions test their first argument, and may return another.
+const CONDITIONALS: [&str; 4] = ["coalesce", "if", "ifnull", "iif"];
+/// An operand of AND, or a whole expression, begins after each of these tokens.
+const OPENERS: [&str; 13] = [
+    "(", ",", "AND", "BY", "DISTINCT", "ELSE", "HAVING", "ON", "OR", "SELECT", "THEN", "WHEN",
+    "WHERE",
+];
+/// Such an expression ends before each of these tokens.
+const CLOSERS: [&str; 19] = [
+    ")", ",", ";", "AND", "AS", "ASC", "DESC", "ELSE", "END", "FROM", "GROUP", "HAVING", "LIMIT",
+    "OR", "ORDER", "THEN", "UNION", "WHEN", "WHERE",
+];
+
+/// The values that an expression can have besides the word.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum OtherValues {
+    None,
+    NumbersOrNull,
+    Any,
+}
+
+/// Whether the query sums up, tests or sorts by this double-quoted word, or compares it with a constant.
+pub(super) fn is_used_as_column(sql: &str, word: &str) -> bool {
+    let tokens = Vec::from_iter(tokens(sql));
+    let mut has_alias = false;
+    (1..tokens.len())
+        .filter(|at| tokens[*at].text.starts_with('"') && unquoted(tokens[*at].text) == word)
+        .any(|at| {
+            // With `SELECT "pro" AS "pro" … ORDER BY "pro"`, the string is only one of the word's uses.
+            has_alias |= tokens[at - 1].is("AS");
+            is_string_pointless(&tokens, at..at + 1, word, has_alias)
+        })
+}
+
+fn is_string_pointless(
+    tokens: &[Token<'_>],
+    mut span: Range<usize>,
+    word: &str,
+    has_alias: bool,
+) -> bool {
+    // SQLite computes with the number that a string begins with.
+    let is_name = word.starts_with(|it: char| it.is_alphabetic() || it == '_');
+    let mut others = OtherValues::None;
+    loop {
+        let (before, after) = (&tokens[..span.start], &tokens[span.end..]);
+        let follows = |words: &[&str]| before.last().is_some_and(|it| it.is_any(words));
+        let precedes = |words: &[&str]| after.first().is_some_and(|it| it.is_any(words));
+        let is_constant = others == OtherValues::None;
+        // `||` and JSON's arrows take strings, and bind more tightly than arithmetic.
+        let is_after_arrow = follows(&[">"])
+            && before
+                .iter()
+                .rfind(|it| !it.is(">"))
+                .is_some_and(|it| it.is("-"));
+        if follows(&["|", "."]) || precedes(&["|", "."]) || is_after_arrow {
+            return false;
+        }
+        if follows(&ARITHMETIC) || precedes(&ARITHMETIC) {
+            return is_name && !has_alias;
+        }
+        let is_argument = follows(&["(", ",", "DISTINCT", "THEN", "ELSE"])
+            && precedes(&[")", ",", "AS", "WHEN", "ELSE", "END"]);
+        let group = enclosing_group(tokens, &span).filter(|it| is_argument && it.start > 0);
+        let Some(mut group) = group else {
+            return is_constant && !has_alias && is_constant_test(before, after);
+        };
+        let (function, inner) = (
+            &tokens[group.start - 1],
+            &tokens[group.start + 1..group.end - 1],
+        );
+        let is_only_argument = follows(&["(", "DISTINCT"]) && precedes(&[")"]);
+        if tokens[group.start].is("CASE") {
+            others = others.max(other_results(inner, &["THEN", "ELSE"]));
+        } else if function.kind == TokenKind::Sign || function.is_any(&OPENERS) {
+            if !is_only_argument {
+                return false;
+            }
+        } else if function.is_any(&NUMERIC_FUNCTIONS) {
+            return is_name;
+        } else if function.is_any(&["count", "max", "min"]) && is_only_argument {
+            // `count(CASE WHEN … THEN "x" END)` counts rows, and any string serves for that.
+            let counts_rows = function.is("count") && follows(&["("]);
+            return is_constant
+                || (others == OtherValues::NumbersOrNull && is_name && !counts_rows);
+        } else {
+            if function.is("CAST") {
+                let target = after
+                    .get(1)
+                    .map(|it| it.text.to_ascii_uppercase())
+                    .unwrap_or_default();
+                if !["BLOB", "CHAR", "CLOB", "TEXT"]
+                    .iter()
+                    .any(|it| target.contains(it))
+                {
+                    return is_name;
+                }
+            } else if (function.is_any(&CONDITIONALS) || function.is("nullif"))
+                && follows(&["("])
+                && is_constant
+            {
+                return word.parse::<f64>().is_err();
+            } else if function.is_any(&["if", "iif"]) {
+                others = others.max(other_results(inner, &[","]));
+            } else if function.is_any(&CONDITIONALS) || function.is_any(&["max", "min"]) {
+                others = OtherValues::Any;
+            } else {
+                return is_constant
+                    && is_only_argument
+                    && follows(&["DISTINCT"])
+                    && inner[0].is("DISTINCT");
+            }
+            group.start -= 1;
+        }
+        span = group;
+    }
+}
+
+/// Returns a function that takes tokens in turn, and says how many parentheses and CASEs are open after each.
+fn depth_counter() -> impl FnMut(&Token<'_>) -> isize {
+    let mut depth = 0;
+    move |token| {
+        depth +=
+            isize::from(token.is_any(&["(", "CASE"])) - isize::from(token.is_any(&[")", "END"]));
+        depth
+    }
+}
+
+/// Finds the nearest parentheses, or CASE and END, around a span. The result includes them.
+fn enclosing_group(tokens: &[Token<'_>], span: &Range<usize>) -> Option<Range<usize>> {
+    let (mut left, mut right) = (depth_counter(), depth_counter());
+    let open = tokens[..span.start].iter().rposition(|it| left(it) > 0)?;
+    let close = tokens[span.end..].iter().position(|it| right(it) < 0)?;
+    Some(open..span.end + close + 1)
+}
+
+/// Judges the results of a conditional expression, one of which has the word. Each result follows one of `markers`.
+fn other_results(inner: &[Token<'_>], markers: &[&str]) -> OtherValues {
+    let mut depth = depth_counter();
+    let results = inner
+        .windows(2)
+        .filter(|it| depth(&it[0]) == 0 && it[0].is_any(markers));
+    let is_number = |it: &Token<'_>| {
+        it.is_any(&["NULL", "-"]) || it.text.starts_with(|first: char| first.is_ascii_digit())
+    };
+    match results.filter(|it| !is_number(&it[1])).count() {
+        0 | 1 => OtherValues::NumbersOrNull,
+        _ => OtherValues::Any,
+    }
+}
+
+/// Whether a constant between these tokens makes a condition or a sort key that is the same for all rows.
+fn is_constant_test(before: &[Token<'_>], after: &[Token<'_>]) -> bool {
+    let Some(opener) = before.iter().rposition(|it| it.is_any(&OPENERS)) else {
+        return false;
+    };
+    let (mut depth, mut is_in_between) = (depth_counter(), false);
+    let right = after.iter().take_while(|it| {
+        is_in_between |= it.is("BETWEEN");
+        let is_nested = depth(it) + isize::from(it.is_any(&[")", "END"])) > 0;
+        is_nested || !it.is_any(&CLOSERS) || (it.is("AND") && std::mem::take(&mut is_in_between))
+    });
+    let left = &before[opener + 1..];
+    let rest = Vec::from_iter(left.iter().chain(right));
+    let is_constant = |it: &&Token<'_>| {
+        matches!(it.kind, TokenKind::Literal | TokenKind::Sign)
+            || it.is_any(&COMPARISONS)
+            || it.is_any(&["AND", "NULL", "TRUE", "FALSE"])
+    };
+    let is_test = before[opener].is_any(&["BY", "HAVING", "WHERE"])
+        || matches!(before, [.., case, when] if case.is("CASE") && when.is("WHEN"))
+        || rest.iter().any(|it| it.is_any(&COMPARISONS));
+    // A closing parenthesis on the left ends a call or a subquery, and the opener lies inside that.
+    is_test && rest.iter().all(is_constant) && !left.iter().any(|it| it.is(")"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tested_argument_is_a_column_and_a_fallback_is_not() {
+        for (sql, expected) in [
+            (r#"SELECT sum(coalesce("dept", 0)) FROM t"#, true),
+            (r#"SELECT IFNULL("dept", 0) AS "dept" FROM t"#, true),
+            (r#"SELECT sum(id * "dept") FROM t"#, true),
+            (r#"SELECT count(DISTINCT "dept") FROM t"#, true),
+            (r#"SELECT coalesce(a, "dept") FROM t"#, false),
+            (r#"SELECT coalesce("dept" || a, '') FROM t"#, false),
+        ] {
+            assert_eq!(is_used_as_column(sql, "dept"), expected, "{sql}");
+        }
+    }
+
+    /// In each query, `@` stands for the word.
+    #[track_caller]
+    fn check(word: &str, expected: bool, queries: &[&str]) {
+        for query in queries {
+            let sql = format!("SELECT {}", query.replace('@', &format!("\"{word}\"")));
+            assert_eq!(is_used_as_column(&sql, word), expected, "{sql}");
+        }
+    }
+
+    #[test]
+    fn word_is_a_column_where_its_value_must_be_a_number_or_must_vary() {
+        let queries = [
+            "CAST(@ AS int)",
+            "max((@))",
+            "min(CAST(@ AS text))",
+            "-@ AS @",
+            "id - (@)",
+            "@ - 1",
+            "sum(CASE WHEN id > 1 THEN @ ELSE id END)",
+            "avg(iif(id IN (1, 2), 0, (@)))",
+            "max(CASE id WHEN 1 THEN @ END)",
+            "min(iif(id, @, 0))",
+            "count(DISTINCT iif(id, @, NULL))",
+            "total(coalesce(id, CASE WHEN id THEN max(@, 0) END))",
+            "group_concat(DISTINCT @)",
+            "sum(CASE WHEN @ THEN 1 END)",
+            "sum(@ > 1)",
+            "1 WHERE 100<@",
+            "1 WHERE id AND (@) >= -1 ORDER BY 1",
+            "1 WHERE @ BETWEEN 1 AND 2 AND id",
+            "1 WHERE @ NOT IN (1, 2)",
+            "1 WHERE NOT @ IS NULL",
+            "1 ORDER BY @ DESC",
+        ];
+        check("dept", true, &queries);
+    }
+
+    #[test]
+    fn word_is_a_string_where_a_string_makes_sense() {
+        let queries = [
+            "@, (@), CAST(@ AS varchar(9))",
+            "@ AS @ ORDER BY @",
+            "sum(plan = @), sum(@ = plan)",
+            "sum(CASE plan WHEN @ THEN 1 END)",
+            "sum(iif(plan IS NOT @, 1, 0))",
+            "count(CASE WHEN id THEN @ END)",
+            r#"max(iif(id, @, "free"))"#,
+            "max(CASE WHEN id THEN plan ELSE @ END)",
+            "count(DISTINCT coalesce(plan, @))",
+            "group_concat(iif(id, @, NULL), @)",
+            "sum(instr(plan, @)) - length(@)",
+            "sum(nullif(id, @))",
+            "data ->> @ + 1, data -> @ = 1",
+            "1 WHERE data ->> 'plan' = @",
+            "1 WHERE substr(plan, 1, 3) = @",
+            "1 WHERE plan IN (@) OR @ IN ('a', plan)",
+            "1 WHERE @ LIKE '%' || plan",
+            "1 WHERE plan BETWEEN 'a' AND @",
+            "1 WHERE (plan, id) = (@, 1)",
+            "1 WHERE iif(id, @, NULL) = 'pro'",
+            "1 GROUP BY CASE WHEN id THEN @ END",
+            "* FROM (SELECT DISTINCT @)",
+        ];
+        check("pro", false, &queries);
+        check("12", false, &["CAST(@ AS int) - @", "sum(iif(id, @, 0))"]);
+    }
+}
