@@ -8,7 +8,7 @@ mod tests;
 
 use std::cell::Cell;
 
-use tidemark_protocol::sql::TokenKind;
+use tidemark_protocol::sql::{TokenKind, unquoted};
 
 use self::syntax::{Item, Select, Table, parse, position, split, without_with};
 use crate::definition::Step;
@@ -71,9 +71,7 @@ impl Step {
         if scope.has_row(&statement) {
             return Some(GuardFlaw::AlwaysReturnsRow);
         }
-        let columns = Select::of(body)?.columns;
-        (position(columns, &[","]).is_none() && is_condition(columns))
-            .then_some(GuardFlaw::SelectsCondition)
+        selects_condition(body).then_some(GuardFlaw::SelectsCondition)
     }
 }
 
@@ -223,6 +221,29 @@ impl<'a> Scope<'a> {
     }
 }
 
+/// Whether a query returns a condition in a column, and does not filter its rows by that column.
+fn selects_condition(query: &[Item<'_>]) -> bool {
+    let parts = split(query, &["UNION"]).into_iter();
+    parts.filter_map(Select::of).any(|select| {
+        let is_filtered_by = |column: &[Item<'_>]| {
+            let mut filters = select.filter.into_iter().chain(select.having).flatten();
+            matches!(column, [.., keyword, Item::Token(alias)]
+                if keyword.is("AS") && filters.any(|it| it.names(&unquoted(alias.text))))
+        };
+        let in_subquery = match (select.from, select.filter.or(select.having)) {
+            (Some([Item::Group(inner), rest @ ..]), None) => {
+                position(rest, &["JOIN"]).is_none() && selects_condition(inner)
+            }
+            (_, Some([exists, Item::Group(inner)])) => {
+                exists.is("EXISTS") && selects_condition(inner)
+            }
+            _ => false,
+        };
+        let mut columns = split(select.columns, &[","]).into_iter();
+        in_subquery || columns.any(|it| is_condition(it) && !is_filtered_by(it))
+    })
+}
+
 /// Whether an expression is a condition, also in parentheses or in a function that passes its value on.
 fn is_condition(items: &[Item<'_>]) -> bool {
     const OPERATORS: [&str; 10] = [
@@ -238,7 +259,8 @@ fn is_condition(items: &[Item<'_>]) -> bool {
         return true;
     }
     match items {
-        [group @ Item::Group(inner), ..] => !group.is_query() && is_condition(inner),
+        [group @ Item::Group(inner), ..] if group.is_query() => selects_condition(inner),
+        [Item::Group(inner), ..] => is_condition(inner),
         [name, Item::Group(_), ..] => {
             name.is_any(&["if", "iif"]) || (name.is_any(&WRAPPERS) && is_condition(&items[1..]))
         }

@@ -64,6 +64,8 @@ fn guard_that_can_fail_is_accepted() {
         "SELECT count(*) OVER (), sum(n) FILTER (WHERE n) OVER w FROM m WINDOW w AS ()",
         "SELECT (SELECT count(*) FROM m) FROM m",
         "SELECT u ->> 'a' FROM m",
+        "SELECT u, n = 1 AS ok FROM m WHERE u = $sub AND ok",
+        "SELECT 1 FROM (SELECT n = 1 AS ok FROM m WHERE u = $sub) WHERE ok",
         "SELECT (SELECT n FROM m WHERE u = $sub) AS n FROM m",
         "SELECT count(*) FILTER (WHERE n = 1) AS c FROM m HAVING c > 0",
         "SELECT 1 FROM counted WHERE n > 0",
@@ -97,6 +99,11 @@ fn guard_that_checks_less_than_it_seems_to_is_found() {
             "SELECT (n = 1) AS ok FROM m WHERE u = $sub",
             "SELECT iif(n = 1, 1, NULL) FROM m WHERE u = $sub",
             "SELECT coalesce((u ->> 'a' = 1), 0) ok FROM m",
+            "SELECT u, n = 1 FROM m WHERE u = $sub",
+            "SELECT (SELECT n = 1) FROM m WHERE u = $sub",
+            "SELECT n FROM m WHERE u = $sub UNION SELECT u = $sub FROM m",
+            "SELECT ok FROM (SELECT u, n = 1 AS ok FROM m WHERE u = $sub)",
+            "SELECT 1 WHERE EXISTS (SELECT n = 1 FROM m WHERE u = $sub)",
         ],
     );
     let inserts = [
