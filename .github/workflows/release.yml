@@ -86,4 +86,4 @@ jobs:
           (cd release && sha256sum -- *) > SHA256SUMS
           mv SHA256SUMS release
           deploy/install release "$RUNNER_TEMP/bin"
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "CHANGELOG.md has the changes and the upgrade notes." release/*
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "CHANGELOG.md has the changes, and docs/run/upgrade.md the upgrade notes." release/*
