@@ -69,8 +69,8 @@ jobs:
           SEED: ${{ inputs.seed }}
         run: |
           export TIDEMARK_SEED=${SEED:-$SRANDOM}
-          echo "To repeat this run: TIDEMARK_SEED=$TIDEMARK_SEED .ci/run" | tee -a "$GITHUB_STEP_SUMMARY"
-          .ci/run
+          echo "To repeat this run: TIDEMARK_SEED=$TIDEMARK_SEED .ci/run all" | tee -a "$GITHUB_STEP_SUMMARY"
+          .ci/run all
 
   fuzzing:
     name: Each fuzz target for a minute

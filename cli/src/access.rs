@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use tidemark_client::{Client, ClientBuilder, FailureKind, NodeClient, NodeError};
 use tidemark_host::credential_text;
+use tidemark_protocol::failure_texts;
 use tidemark_server::config::{Secret, SecretFileError, list_item};
 
 pub(crate) use self::saved::SavedConnection;
@@ -321,11 +322,11 @@ const HINTS: [(&str, &str); 3] = [
         "name the cluster's authority: --tls-ca FILE or TIDEMARK_TLS_CA; `tidemark login` saves it",
     ),
     (
-        "No route for that URI",
+        failure_texts::UNKNOWN_ROUTE,
         "either the URL has a wrong path, or the node or its leader runs an earlier version that lacks this command",
     ),
     (
-        "is neither RFC 3339",
+        failure_texts::UNKNOWN_TIME_FORMAT,
         "the node or its leader runs an earlier version: give a date and a time, or a whole bookmark",
     ),
 ];

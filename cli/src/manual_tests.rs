@@ -84,7 +84,7 @@ fn anchors(page: &Path) -> Vec<String> {
 #[test]
 fn commands_of_the_manual_exist() {
     let installed = commands("tidemark ");
-    let built = commands("cargo run --release -- ");
+    let built = commands("cargo tidemark ");
     assert!(installed.len() >= 20, "{installed:?}");
     assert!(!built.is_empty());
     for words in installed.iter().chain(&built) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tidemark_host::data_directory::{APPLIED, CLOCK, DATABASES};
 use tidemark_host::{ClockState, DiskPath, LastRun, SteadyClock};
+use tidemark_protocol::checked_json::{decode, encode};
 use tidemark_protocol::env::Clock;
 
 const MAGIC: &[u8; 8] = b"TMCLK\0\0\x01";
@@ -14,7 +15,7 @@ const MAGIC: &[u8; 8] = b"TMCLK\0\0\x01";
 /// Returns the clock of a voter that starts in `directory`.
 pub(crate) fn load(directory: &DiskPath, machine: Arc<dyn Clock>) -> Arc<SteadyClock> {
     let bytes = directory.join(CLOCK).read().unwrap_or_default();
-    let last_run = match decode(&bytes) {
+    let last_run = match decode(MAGIC, &bytes) {
         Some(state) => LastRun::Stored(state),
         None => last_written_ms(directory).map_or(LastRun::None, LastRun::Files),
     };
@@ -31,23 +32,10 @@ fn last_written_ms(directory: &DiskPath) -> Option<u64> {
 
 /// Replaces the file durably. Blocks.
 pub(crate) fn store(directory: &DiskPath, state: &ClockState) -> io::Result<()> {
-    let bytes = encode(state);
+    let bytes = encode(MAGIC, state);
     directory
         .join(CLOCK)
         .try_replace_with(|file| file.write_all(&bytes))
-}
-
-fn encode(state: &ClockState) -> Vec<u8> {
-    let mut bytes = MAGIC.to_vec();
-    serde_json::to_writer(&mut bytes, state).expect("plain fields");
-    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
-    bytes
-}
-
-fn decode(bytes: &[u8]) -> Option<ClockState> {
-    let (body, crc) = bytes.split_last_chunk()?;
-    let is_intact = crc32fast::hash(body).to_le_bytes() == *crc;
-    serde_json::from_slice(body.strip_prefix(MAGIC).filter(|_| is_intact)?).ok()
 }
 
 #[cfg(test)]
@@ -58,8 +46,9 @@ mod tests {
 
     #[test]
     fn version_1_is_read_whole_or_not_at_all() {
+        let decode = |bytes: &[u8]| decode::<ClockState>(MAGIC, bytes);
         assert_eq!(
-            decode(GOLDEN).map(|it| encode(&it)).as_deref(),
+            decode(GOLDEN).map(|it| encode(MAGIC, &it)).as_deref(),
             Some(GOLDEN)
         );
         for at in 0..GOLDEN.len() {

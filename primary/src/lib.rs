@@ -11,7 +11,7 @@
 //! - `replication_source` connects the databases to replicas.
 //! - `catalogue` is the voter's view of the list of databases.
 //! - `state_machine` passes the committed log to the databases.
-//! - `replica_record` is what the catalogue keeps of a replica.
+//! - `replica_record` makes the record of a replica that has connected.
 //! - `databases` opens, closes, removes, installs and repairs the copies.
 //! - `clock_file` keeps the voter's time across a restart.
 //! - `leader_tracker` knows which node leads.
@@ -28,7 +28,7 @@ mod config;
 mod databases;
 mod error;
 mod failures;
-#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
 pub mod fuzzing;
 mod history;
 mod leader;

@@ -22,15 +22,16 @@ use std::collections::HashMap;
 use std::io;
 
 use bytes::Bytes;
+use tidemark_catalogue::{Catalogue, settings};
 use tidemark_consensus::{ConsensusConfig, Disk, Manifest, ManifestFile, SEED_INDEX, seed_log};
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
 use tidemark_history::RestoredCell;
 use tidemark_host::data_directory::copy_in;
 use tidemark_host::{DiskPath, if_there};
-use tidemark_protocol::catalogue::{EpochEnd, READ_WHOLE_AGAIN};
-use tidemark_protocol::{Catalogue, Epoch, LocalId, PageNo, Position, Seq, Statement, Term};
+use tidemark_protocol::catalogue::EpochEnd;
+use tidemark_protocol::{Epoch, LocalId, PageNo, Position, Seq, Statement, Term};
 
-use crate::catalogue::{read_whole, statement, text};
+use crate::catalogue::read_whole;
 use crate::config::PrimaryConfig;
 use crate::error::{MembershipError, PrimaryError};
 
@@ -38,11 +39,6 @@ pub(crate) const RESTORED_FILE: &str = "restored";
 pub(crate) const ENDS_FILE: &str = "restored-ends";
 /// The first terms of two cells are this far apart if their epochs differ by one.
 const TERMS_PER_EPOCH: u64 = 1000;
-
-const RECORD_ENDS: &str =
-    "INSERT OR REPLACE INTO settings(key, value) SELECT key, value FROM json_each(?)";
-/// How many ends one statement records. That is about 90 KB.
-const ENDS_PER_STATEMENT: usize = 1000;
 
 /// Notes that a restore into this directory has begun. No node starts on it before [`end_restore`].
 pub fn begin_restore(directory: &DiskPath) -> io::Result<()> {
@@ -200,14 +196,7 @@ pub(crate) fn record_ends(old: Manifest, next: Epoch) -> Vec<Statement> {
         next,
     };
     let ends = old.positions.into_iter().map(end);
-    let mut settings: Vec<_> = ends.map(|end| end.setting()).collect();
-    settings.sort_unstable();
-    let insert = |settings: &[(String, String)]| {
-        let object: serde_json::Value = settings.iter().cloned().collect();
-        statement(RECORD_ENDS, [text(object)])
-    };
-    let inserts = settings.chunks(ENDS_PER_STATEMENT).map(insert);
-    inserts.chain([statement(READ_WHOLE_AGAIN, [])]).collect()
+    settings::record_epoch_ends(ends)
 }
 
 fn decode(bytes: &[u8], path: &DiskPath) -> Result<Manifest, PrimaryError> {

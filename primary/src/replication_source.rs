@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use tidemark_catalogue::replicas::ReplicaRecord;
 use tidemark_consensus::Consensus;
 use tidemark_engine::OpenDatabase;
 use tidemark_history::Archive;
@@ -14,10 +15,10 @@ use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tidemark_replication::{Source, Withheld};
 use tokio::sync::{RwLock, watch};
 
-use crate::catalogue::replicas;
+use crate::catalogue::has_replica;
 use crate::databases::Databases;
 use crate::leader_tracker::LeaderTracker;
-use crate::replica_record::ReplicaRecord;
+use crate::replica_record::record_of_connected;
 
 /// The time for confirming that this node leads.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ impl VoterSource {
             tracing::warn!(replica = %replica.node, "a replica is not recorded, because {UNRECORDED_MAX} others wait for that");
             return false;
         }
-        let record = ReplicaRecord::new(replica, &self.databases.context.feed);
+        let record = record_of_connected(replica, &self.databases.context.feed);
         unrecorded.send_modify(|all| record.add_to(all));
         true
     }
@@ -87,7 +88,7 @@ impl Source for VoterSource {
         let node = replica.node;
         let kept = self.arrivals.forgetting.read().await;
         let is_queued = self.queue(replica);
-        if replicas::contains(&self.databases, node).await {
+        if has_replica(&self.databases, node).await {
             return;
         }
         drop(kept);

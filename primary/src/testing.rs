@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tidemark_catalogue::statement;
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::{Deadline, DiskPath, Environment, SystemDisk, TcpConnector, TempDir, Threads};
 use tidemark_protocol::env::{Clock, Random};
@@ -20,7 +21,6 @@ use tidemark_protocol::{
 use tokio::runtime::Handle;
 
 use crate::calls::{Operations, call};
-use crate::catalogue::statement;
 use crate::config::PrimaryConfig;
 use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;

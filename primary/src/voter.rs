@@ -273,17 +273,19 @@ impl Primary {
     }
 
     /// Resolves when this node cannot continue. Its process must then exit and recover from its files.
-    pub async fn failed(&self) -> PrimaryError {
-        let mut fatal = self.context.fatal.subscribe();
-        tokio::select! {
-            error = self.consensus.failed() => error.into(),
-            error = self.membership.failed() => PrimaryError::Members(error),
-            failure = self.tasks.failed() => PrimaryError::Task(failure),
-            // This cannot fail, because `self` holds the sender.
-            Ok(reason) = fatal.wait_for(Option::is_some) => {
-                PrimaryError::Files(reason.clone().unwrap_or_default())
+    pub fn failed(&self) -> BoxFuture<'_, PrimaryError> {
+        Box::pin(async move {
+            let mut fatal = self.context.fatal.subscribe();
+            tokio::select! {
+                error = self.consensus.failed() => error.into(),
+                error = self.membership.failed() => PrimaryError::Members(error),
+                failure = self.tasks.failed() => PrimaryError::Task(failure),
+                // This cannot fail, because `self` holds the sender.
+                Ok(reason) = fatal.wait_for(Option::is_some) => {
+                    PrimaryError::Files(reason.clone().unwrap_or_default())
+                }
             }
-        }
+        })
     }
 
     /// Resolves when this node serves as the leader.
@@ -295,27 +297,31 @@ impl Primary {
 
     /// Hands over if this node leads and other voters exist. The node never leads again. Call this while the node still
     /// serves requests, so that it can forward those that come meanwhile.
-    pub async fn retire(&self) {
-        self.membership.retire().await;
-        self.resources.cluster.retire();
+    pub fn retire(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.membership.retire().await;
+            self.resources.cluster.retire();
+        })
     }
 
     /// Hands over, finishes the admitted requests, makes everything durable, and closes the files.
-    pub async fn stop(&self) {
-        self.retire().await;
-        self.tracker.serving.send_replace(None);
-        self.stop.cancel();
-        self.context.open.end_all();
-        if let Err(error) = self.consensus.snapshot(STOP_DEADLINE).await {
-            tracing::warn!(%error, "no last checkpoint; the log makes up for it at the next start");
-        }
-        self.consensus.stop().await;
-        // If the disk hangs, the next start goes by a time of up to a minute ago.
-        let _ = tokio::time::timeout(STOP_DEADLINE, self.membership.store_last_time()).await;
-        self.tasks.abort();
-        if !self.databases.close(STOP_DEADLINE).await {
-            tracing::warn!("some databases were still in use at the end");
-        }
+    pub fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.retire().await;
+            self.tracker.serving.send_replace(None);
+            self.stop.cancel();
+            self.context.open.end_all();
+            if let Err(error) = self.consensus.snapshot(STOP_DEADLINE).await {
+                tracing::warn!(%error, "no last checkpoint; the log makes up for it at the next start");
+            }
+            self.consensus.stop().await;
+            // If the disk hangs, the next start goes by a time of up to a minute ago.
+            let _ = tokio::time::timeout(STOP_DEADLINE, self.membership.store_last_time()).await;
+            self.tasks.abort();
+            if !self.databases.close(STOP_DEADLINE).await {
+                tracing::warn!("some databases were still in use at the end");
+            }
+        })
     }
 }
 

@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::catalogue::Catalogue;
 use crate::cell::CellMember;
-use crate::id::{ClusterId, DatabaseId, LocalId, NodeId, Region, Term};
+use crate::id::{ClusterId, DatabaseId, NodeId, Region, Term};
 use crate::node::{NodeStatus, ReplicaStatus, Role};
 use crate::placement::{CellId, CellState};
 
@@ -155,32 +154,6 @@ pub enum Counted<'a> {
     Listed(&'a [DatabaseId]),
     /// Those whose identifier and name pass this test. Every name is tested.
     Matching(&'a (dyn Fn(DatabaseId, &str) -> bool + Sync)),
-}
-
-impl Counted<'_> {
-    /// Adds up their sequence numbers. `total` is the sum over all copies of a node, and `seq` looks up one copy's.
-    pub fn sum(
-        self,
-        catalogue: Option<&Catalogue>,
-        total: u64,
-        seq: impl Fn(LocalId) -> Option<u64>,
-    ) -> u64 {
-        match self {
-            Self::All => {
-                let hidden = catalogue.into_iter().flat_map(Catalogue::invisible);
-                total.saturating_sub(hidden.filter_map(|entry| seq(entry.id)).sum())
-            }
-            Self::Listed(listed) => {
-                let local = |&uuid| catalogue.map_or(LocalId::first(uuid), |it| it.local(uuid));
-                listed.iter().map(local).filter_map(seq).sum()
-            }
-            Self::Matching(matches) => {
-                let entries = catalogue.into_iter().flat_map(Catalogue::finished);
-                let entries = entries.filter(|entry| matches(entry.uuid, &entry.name));
-                entries.filter_map(|entry| seq(entry.id)).sum()
-            }
-        }
-    }
 }
 
 impl ClusterMap {

@@ -293,18 +293,17 @@ impl Converted {
 
     /// A node's refusal of the SQL, with the place in the user's own file instead of the place in the SQL.
     pub fn locate(&self, file: &str, refusal: &str) -> String {
-        let parts = refusal.split_once(", in statement ");
-        let Some((message, place)) = parts.filter(|_| self.origins.is_some()) else {
+        let parts = crate::failure_texts::split_location(refusal);
+        let Some((message, line, statement)) = parts.filter(|_| self.origins.is_some()) else {
             return format!("{file}: {refusal}");
         };
-        let line = place.split_once(" on line ").and_then(|(_, rest)| {
-            let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
-            self.source_of(digits.parse().ok()?)
-        });
         // A SQLite file has no lines. The statement names the table or index, which SQLite's message may not.
-        match (line, place.split_once(": CREATE ")) {
+        match (
+            self.source_of(line as u64),
+            statement.strip_prefix("CREATE "),
+        ) {
             (Some(line), _) => format!("{file}, line {line}: {message}"),
-            (None, Some((_, made))) => format!("{file}: {message}, in CREATE {made}"),
+            (None, Some(made)) => format!("{file}: {message}, in CREATE {made}"),
             (None, None) => format!("{file}: {message}"),
         }
     }

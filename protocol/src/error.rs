@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::connection_state::ConnectionState;
 use crate::id::DatabaseId;
-use crate::rights::Right;
 
 /// What kind of failure it is: what the caller can do about it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -139,12 +138,25 @@ impl FailureKind {
     }
 }
 
+/// Distinguishes failures of one kind within a process. A cause is never sent: other processes use [`crate::failure_texts`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause {
+    /// A write waited behind other writes until its deadline.
+    WriterBusy,
+    /// An answer has too many bytes or rows.
+    AnswerTooLarge,
+    /// The definition of a named statement has changed.
+    PreconditionUnmet,
+}
+
 /// A failed request.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
     /// What the caller can do.
     pub kind: FailureKind,
+    /// The exact cause, if code in this process decides by it.
+    pub cause: Option<Cause>,
     /// What went wrong, naming the thing and both values.
     pub message: String,
     /// How long to wait before trying again, if that is known.
@@ -168,6 +180,7 @@ impl Failure {
     pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
         Self {
             kind,
+            cause: None,
             message: message.into(),
             retry_after: None,
             text: None,
@@ -206,16 +219,17 @@ impl Failure {
         Self::new(FailureKind::NoDatabase, text)
     }
 
-    /// The client lacks a right. The same text for a database that exists and for one that does not.
-    pub fn lacks(right: Right) -> Self {
-        let text = format!("The token does not have the right '{right}' for this database");
-        Self::new(FailureKind::Forbidden, text)
-    }
-
     /// A replica was asked for the leader's work. Its gateway forwards such requests before they get that far.
     pub fn needs_leader() -> Self {
         let text = "a replica cannot do this: only the leader can";
         Self::new(FailureKind::Unavailable, text)
+    }
+
+    /// Adds the exact cause.
+    #[must_use]
+    pub fn caused_by(mut self, cause: Cause) -> Self {
+        self.cause = Some(cause);
+        self
     }
 
     /// Adds a time to wait before trying again.

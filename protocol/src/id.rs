@@ -64,7 +64,7 @@ impl FromStr for DatabaseId {
 
 /// What one cell calls a database in its log, its files and its history. A database gets a new one with each move.
 ///
-/// The [`Catalogue`](crate::Catalogue) converts between this and the [`DatabaseId`] that clients know.
+/// The catalogue converts between this and the [`DatabaseId`] that clients know.
 #[derive(
     Clone,
     Copy,

@@ -11,6 +11,7 @@ pub mod bookmark;
 pub mod catalogue;
 pub mod cell;
 pub mod changes;
+pub mod checked_json;
 pub mod clock;
 pub mod cluster;
 pub mod connection_state;
@@ -24,6 +25,7 @@ pub mod env;
 pub mod erasure;
 pub mod error;
 pub mod exact_json;
+pub mod failure_texts;
 pub mod headers;
 pub mod id;
 pub mod index_advice;
@@ -50,10 +52,10 @@ pub mod usage;
 pub mod value;
 
 pub use bookmark::{Bookmark, BookmarkError, BookmarkKey};
-pub use catalogue::{Catalogue, CatalogueEntry, CatalogueReader};
+pub use catalogue::CatalogueEntry;
 pub use connection_state::ConnectionState;
 pub use contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
-pub use error::{Failure, FailureKind, with_causes};
+pub use error::{Cause, Failure, FailureKind, with_causes};
 pub use id::{
     ClusterId, DatabaseId, Incarnation, IncarnationError, LocalId, NodeId, Region, RequestId, Term,
 };

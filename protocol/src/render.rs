@@ -28,7 +28,7 @@ use self::meta::Meta;
 pub use self::rows::{Discard, RowCollector};
 pub use self::script::ScriptRenderer;
 use crate::value::ValueRef;
-use crate::{ConnectionState, Failure, FailureKind};
+use crate::{Cause, ConnectionState, Failure, FailureKind};
 
 /// A client should retry after this time, when other answers may have been sent.
 const SENT_WAIT: Duration = Duration::from_secs(1);
@@ -181,7 +181,7 @@ impl From<AnswerLimit> for Failure {
     fn from(limit: AnswerLimit) -> Self {
         match limit {
             AnswerLimit::Bytes { .. } | AnswerLimit::Rows { .. } => {
-                Self::new(FailureKind::TooLarge, limit.to_string())
+                Self::new(FailureKind::TooLarge, limit.to_string()).caused_by(Cause::AnswerTooLarge)
             }
             AnswerLimit::Together { .. } | AnswerLimit::Memory => {
                 Self::new(FailureKind::Overloaded, limit.to_string()).retry_after(SENT_WAIT)

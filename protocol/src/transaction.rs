@@ -9,12 +9,14 @@
 mod buffer;
 mod builder;
 mod reassembly;
+mod record_bytes;
 
 use bytes::{Buf, BufMut, Bytes};
 
 pub use self::buffer::Backing;
 pub use self::builder::TransactionBuilder;
 pub use self::reassembly::Arriving;
+pub use self::record_bytes::RecordBytes;
 
 use crate::id::{LocalId, RequestId};
 use crate::position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
@@ -63,8 +65,7 @@ pub struct TransactionHeader {
 pub struct Transaction {
     header: TransactionHeader,
     page_count: usize,
-    encoded: Bytes,
-    is_in_memory: bool,
+    encoded: RecordBytes,
 }
 
 /// The bytes determine all other fields that matter.
@@ -153,7 +154,7 @@ impl Transaction {
     }
 
     /// The record's bytes.
-    pub fn encoded(&self) -> &Bytes {
+    pub fn encoded(&self) -> &RecordBytes {
         &self.encoded
     }
 
@@ -174,21 +175,22 @@ impl Transaction {
             "page {index} of {}",
             self.page_count
         );
-        entry(&self.encoded[HEADER_BYTES..], index)
+        entry(&self.encoded.bytes[HEADER_BYTES..], index)
     }
 
     /// The answer the client got, if it was short enough to be recorded. Empty otherwise.
     pub fn answer(&self) -> Bytes {
         self.encoded
+            .bytes
             .slice(HEADER_BYTES + self.page_count * ENTRY_BYTES..)
     }
 
     /// Returns the bytes that the record takes on the heap. A record in a file counts as zero.
     pub fn memory_bytes(&self) -> usize {
-        if self.is_in_memory {
-            self.encoded.len()
-        } else {
+        if self.encoded.is_mapped {
             0
+        } else {
+            self.encoded.len()
         }
     }
 
@@ -228,8 +230,10 @@ impl Transaction {
         Ok(Self {
             header,
             page_count,
-            encoded,
-            is_in_memory,
+            encoded: RecordBytes {
+                bytes: encoded,
+                is_mapped: !is_in_memory,
+            },
         })
     }
 }

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidemark_catalogue::{CatalogueError, CatalogueReader, CatalogueReading};
 use tidemark_engine::{Control, ReadError};
 use tidemark_protocol::Position;
-use tidemark_protocol::catalogue::{CatalogueError, CatalogueReader, CatalogueReading};
 use tokio_util::sync::CancellationToken;
 
 use crate::copy::DatabaseCopy;

@@ -25,10 +25,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
+use tidemark_catalogue::Catalogue;
 use tidemark_engine::Database;
 use tidemark_host::budget::Permit;
 use tidemark_host::{DiskPath, Strand};
-use tidemark_protocol::{Catalogue, LocalId, Position, Transaction};
+use tidemark_protocol::{LocalId, Position, Transaction};
 use tidemark_replication::stream::{Pages, ReplicaMessage};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};

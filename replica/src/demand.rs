@@ -36,9 +36,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
+use tidemark_catalogue::Catalogue;
 use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Epoch, LocalId, Position};
+use tidemark_protocol::{CatalogueEntry, DatabaseId, Epoch, LocalId, Position};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

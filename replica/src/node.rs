@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tidemark_catalogue::count_commits;
 use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::cluster::Counted;
@@ -184,7 +185,7 @@ impl Lists for Replica {
                     .sum()
             }
         };
-        on_demand + counted.sum(state.catalogue().as_deref(), total, of_id)
+        on_demand + count_commits(counted, state.catalogue().as_deref(), total, of_id)
     }
 }
 

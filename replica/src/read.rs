@@ -11,12 +11,13 @@ mod decision;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidemark_catalogue::Catalogue;
 use tidemark_engine::ReadError;
 use tidemark_host::budget::Holder;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
-    Bookmark, BookmarkError, Catalogue, Delivered, Epoch, Execute, Executed, Failure, FailureKind,
-    Freshness, LocalId, OnMiss, Position, Seq, Why,
+    Bookmark, BookmarkError, Delivered, Epoch, Execute, Executed, Failure, FailureKind, Freshness,
+    LocalId, OnMiss, Position, Seq, Why,
 };
 use tidemark_replication::read::{self, Declined, LocalCopy, Readers, Ready, Target};
 use tokio::time::{sleep_until, timeout_at};
@@ -295,7 +296,7 @@ impl ReplicaCopy<'_> {
         let mut answers = probes.answers();
         let mut status = self.copy.watch_status();
         let budget = Arc::clone(&self.state.environment.budget);
-        let holder = Holder::REQUEST.of(self.copy.id());
+        let holder = Holder::of(self.copy.id());
         let (mut files, mut lacks_handles) = (None, false);
         loop {
             let is_asleep = status.borrow_and_update().asleep();

@@ -171,26 +171,28 @@ impl Replica {
     }
 
     /// Stops following and closes every database, cleanly if reads of it end in time.
-    pub async fn stop(&self) {
-        self.stop.cancel();
-        self.state.resources.tasks.join().await;
-        let until = Instant::now() + STOP_WAIT;
-        let closing: Vec<_> = self
-            .state
-            .copies()
-            .iter()
-            .map(|copy| {
-                let (done, closed) = oneshot::channel();
-                copy.send(Command::Close(done));
-                closed
-            })
-            .collect();
-        for closed in closing {
-            if timeout_at(until, closed).await.is_err() {
-                tracing::warn!("databases were still open when the node stopped");
-                return;
+    pub fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.stop.cancel();
+            self.state.resources.tasks.join().await;
+            let until = Instant::now() + STOP_WAIT;
+            let closing: Vec<_> = self
+                .state
+                .copies()
+                .iter()
+                .map(|copy| {
+                    let (done, closed) = oneshot::channel();
+                    copy.send(Command::Close(done));
+                    closed
+                })
+                .collect();
+            for closed in closing {
+                if timeout_at(until, closed).await.is_err() {
+                    tracing::warn!("databases were still open when the node stopped");
+                    return;
+                }
             }
-        }
+        })
     }
 
     /// Returns what finds other cells and their databases.

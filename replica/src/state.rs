@@ -5,9 +5,10 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
+use tidemark_catalogue::{Catalogue, CatalogueReading};
 use tidemark_directory::Directory;
 use tidemark_host::{Environment, on_thread};
-use tidemark_protocol::catalogue::{Catalogue, CatalogueEntry, CatalogueReading};
+use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::{CellId, Cells};
 use tidemark_protocol::render::ServedBy;

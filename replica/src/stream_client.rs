@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
-use tidemark_host::budget::{Holder, Permit};
+use tidemark_host::budget::Permit;
 use tidemark_host::{Backoff, Environment, Io};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Term};
 use tidemark_replication::stream::{
@@ -353,7 +353,7 @@ impl StreamClient {
             SourceMessage::Transaction { term, transaction } => {
                 observe_term(&self.state, &self.stream, term).await?;
                 let database = transaction.header().database;
-                let permit = self.reserve(database, transaction.encoded().len()).await;
+                let permit = self.reserve(transaction.encoded().len()).await;
                 self.deliver(database, Command::Transaction(transaction, permit));
             }
             SourceMessage::NeedHashes { database } => self.need_hashes(database, outbox),
@@ -367,9 +367,7 @@ impl StreamClient {
                 self.deliver(database, Command::ImageBegin(position, page_count));
             }
             SourceMessage::Pages { database, pages } => {
-                let permit = self
-                    .reserve(database, pages.iter().count() * PAGE_SIZE)
-                    .await;
+                let permit = self.reserve(pages.iter().count() * PAGE_SIZE).await;
                 self.deliver(database, Command::Pages(pages, permit));
             }
             SourceMessage::ImageEnd { database } => self.deliver(database, Command::ImageEnd),
@@ -425,15 +423,14 @@ impl StreamClient {
         };
         let request = copy.interrupted();
         let permits = self.state.environment.budget.resyncs.clone();
-        let holder = Holder::BACKGROUND.of(database);
-        if let Some(permit) = permits.try_reserve(holder, 1) {
+        if let Some(permit) = permits.try_reserve(1) {
             copy.send(Command::NeedHashes(outbox.number(), permit));
             return;
         }
         let outbox = Arc::clone(outbox);
         tokio::spawn(async move {
             tokio::select! {
-                permit = permits.reserve(holder, 1) => {
+                permit = permits.reserve(1) => {
                     // The source may have withdrawn its request meanwhile.
                     if copy.interruptions() == request {
                         copy.send(Command::NeedHashes(outbox.number(), permit));
@@ -445,9 +442,9 @@ impl StreamClient {
     }
 
     /// Waits until so many bytes may queue.
-    async fn reserve(&self, database: LocalId, bytes: usize) -> Permit {
+    async fn reserve(&self, bytes: usize) -> Permit {
         let memory = &self.state.environment.budget.received_bytes;
-        memory.reserve(Holder::COMMIT.of(database), bytes).await
+        memory.reserve(bytes).await
     }
 }
 

@@ -68,9 +68,7 @@ impl Copies for Replica {
         let copy = &serving.copy;
         let is_open = || !copy.with_status(Status::asleep);
         let budget = &self.state.environment.budget;
-        let files = budget
-            .reserve_to_open(Holder::REQUEST.of(copy.id()), is_open)
-            .await;
+        let files = budget.reserve_to_open(Holder::of(copy.id()), is_open).await;
         if files.is_none() && !is_open() {
             return None;
         }

@@ -61,7 +61,7 @@ impl Description {
     /// The description that nodes of this build serve.
     pub fn of_this_build() -> &'static Self {
         static THIS: OnceLock<Description> = OnceLock::new();
-        THIS.get_or_init(|| Self::new(tidemark_gateway::DESCRIPTION))
+        THIS.get_or_init(|| Self::new(include_str!("../../crates/gateway/openapi.json")))
     }
 
     fn new(text: &str) -> Self {

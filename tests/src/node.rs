@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use tidemark_encryption::{EncryptedDisk, NodeKeys, WrappedKey};
 use tidemark_host::DiskPath;
-use tidemark_server::{read_key_file, unlock_folder};
 
 use crate::api::Api;
 use crate::points::{self, Point};
@@ -139,9 +139,16 @@ impl Node {
         let Some(key) = self.key() else {
             return Ok((std::fs::read(path)?, 0));
         };
-        let keys = read_key_file(&key).expect("read the node's key");
-        let data = unlock_folder(&DiskPath::system(self.data()), Some(&keys), "the test");
-        let content = data.expect("open its directory").with_path(path).read()?;
+        let keys = NodeKeys::parse(&std::fs::read_to_string(key)?).expect("the node's key");
+        let identity = std::fs::read_to_string(self.data().join("node.toml"))?;
+        let wrapped = (identity.lines())
+            .find_map(|line| line.strip_prefix("wrapped-key")?.split('"').nth(1))
+            .expect("the directory is encrypted");
+        let key = keys
+            .unwrap_key(&WrappedKey(wrapped.to_owned()))
+            .expect("the key opens the directory");
+        let data = EncryptedDisk::over(&DiskPath::system(self.data()), &key);
+        let content = data.with_path(path).read()?;
         Ok((content, ENCRYPTED_HEADER_BYTES))
     }
 

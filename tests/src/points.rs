@@ -1,14 +1,12 @@
 //! Fail points: named places in the product at which a test makes a node crash or misbehave.
 //!
 //! They compile to nothing without the feature `failpoints` of the crate `fail`, which only tests turn on. A test writes a
-//! [`Point`] to a node's standard input ([`Node::set_point`]), and the node reads it in [`listen`]. So a test can set a point
+//! [`Point`] to a node's standard input ([`Node::set_point`]), and the node (`tests/node`) reads it. So a test can set a point
 //! in a node that already leads.
 //!
 //! [`Node::set_point`]: crate::Node::set_point
 
 use std::fmt;
-use std::io::BufRead;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::TempDir;
 
@@ -93,41 +91,4 @@ pub(crate) fn crash_line(name: &str) -> String {
 /// The line with which a node confirms that it has set a point.
 pub(crate) fn heard(point: &Point) -> String {
     format!("told: {point}")
-}
-
-/// Sets the points that arrive on standard input. Does nothing unless the harness started this process.
-pub fn listen() {
-    if std::env::var(VARIABLE).as_deref() != Ok(STDIN) {
-        return;
-    }
-    if let Ok(lines) = std::env::var(AT_START) {
-        lines.lines().for_each(obey);
-    }
-    std::thread::spawn(|| {
-        for line in std::io::stdin().lock().lines() {
-            let Ok(line) = line else { return };
-            obey(&line);
-            eprintln!("told: {line}");
-        }
-    });
-}
-
-fn obey(line: &str) {
-    let words: Vec<&str> = line.splitn(3, ' ').collect();
-    match words[..] {
-        ["crash", name, nth] => {
-            let left = AtomicU32::new(nth.parse().expect("a number"));
-            let name = name.to_owned();
-            let told = fail::cfg_callback(name.clone(), move || {
-                if left.fetch_sub(1, Ordering::Relaxed) == 1 {
-                    eprintln!("{}", crash_line(&name));
-                    // No destructor runs, no buffer is written.
-                    std::process::abort();
-                }
-            });
-            told.expect("a point takes any callback");
-        }
-        ["set", name, actions] => fail::cfg(name, actions).expect("words that fail knows"),
-        _ => panic!("told {line:?}, which means nothing"),
-    }
 }

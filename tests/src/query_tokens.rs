@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use reqwest::{Method, Url};
 use serde_json::Value;
 use tempfile::TempDir;
-use tidemark_gateway::{Claims, QueryClaim, SigningKey};
 
-use crate::{Api, Cluster, Place, Reply};
+use crate::{Api, Claims, Cluster, Place, QueryClaim, Reply, SigningKey};
 
 /// A primary and a replica with the database `chat`, whose table `messages` has a `room` and a `text`.
 #[derive(Debug)]

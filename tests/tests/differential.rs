@@ -30,12 +30,11 @@
 use std::env;
 
 use tidemark_differential::Settings;
-use tidemark_tests::{Cells, Seed};
+use tidemark_tests::{Cells, Seed, node_program};
 
 #[test]
 fn every_path_answers_as_a_plain_libsql_connection() {
-    let built = env!("CARGO_BIN_EXE_tidemark-node");
-    let program = env::var("TIDEMARK_PROGRAM").unwrap_or_else(|_| built.to_owned());
+    let program = node_program().to_owned();
     let duration = env::var("TIDEMARK_DURATION").ok().map(|text| {
         humantime::parse_duration(&text).expect("TIDEMARK_DURATION is a time, such as 1h")
     });

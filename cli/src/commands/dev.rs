@@ -141,6 +141,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         // Once a node answers, no other dev cluster runs in this directory.
         sites[0].client()?.node_status().await?;
         let listener = control::listen(&args.data);
+        if cfg!(debug_assertions) {
+            eprintln!(
+                "This is a slow development build. `cargo build --release` builds the fast program."
+            );
+        }
         if args.tokens {
             println!("{}", tokens::advice(&args.data));
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
-use tidemark_client::{Client, FailureKind, MatchedDatabase, NodeError};
+use tidemark_client::{CellId, Client, FailureKind, MatchedDatabase, NodeError};
 use tidemark_protocol::pattern::NamePattern;
 use tokio::time::{Instant, sleep};
 
@@ -135,38 +135,24 @@ impl Matching {
         let mut left = Vec::from_iter(0..databases.len());
         let (failures, mut progressed_at) = (Cell::new(0), Instant::now());
         loop {
-            let (silent_cells, longest_wait) =
-                (RefCell::new(HashMap::new()), Cell::new(Duration::ZERO));
+            let silent = SilentCells::default();
             // The result also says whether the database was asked.
             let attempt = async |database: &MatchedDatabase| {
                 if failures.get() >= failures_max {
                     return (Outcome::NotTried, false);
                 }
-                let silent = silent_cells.borrow().get(&database.cell).cloned();
-                if let Some(error) = silent {
+                if let Some(error) = silent.errors.borrow().get(&database.cell).cloned() {
                     return (Outcome::Unreachable(error), false);
                 }
                 let began = Instant::now();
                 let outcome = match work(database).await {
                     Ok(done) => Outcome::Done(done),
-                    Err(error) => {
-                        let text = format!("{error:#}").replace(&database.uuid.to_string(), "UUID");
-                        // The home lists a database before its creation has ended, and for a moment after its deletion.
-                        if is_missing(&error) {
-                            return (Outcome::Unreachable(text), true);
-                        }
-                        if may_pass(&error) {
-                            longest_wait.set(longest_wait.get().max(began.elapsed()));
-                            // One error stands for the cell, so that the report has one group for it.
-                            let mut silent_cells = silent_cells.borrow_mut();
-                            let text = silent_cells.entry(database.cell).or_insert(text);
-                            return (Outcome::Unreachable(text.clone()), true);
-                        }
-                        failures.set(failures.get() + 1);
-                        Outcome::Failed(text)
-                    }
+                    Err(error) => silent.outcome_of(database, &error, began.elapsed()),
                 };
-                progress.inc(1);
+                failures.set(failures.get() + usize::from(matches!(outcome, Outcome::Failed(_))));
+                if !matches!(outcome, Outcome::Unreachable(_)) {
+                    progress.inc(1);
+                }
                 (outcome, true)
             };
             let attempt = &attempt;
@@ -193,7 +179,7 @@ impl Matching {
             // The next round would probably wait as long as this one. It begins only if most of that fits.
             if left.is_empty()
                 || failures.get() >= failures_max
-                || progressed_at.elapsed() + longest_wait.get() / 2 >= self.args.retry_for
+                || progressed_at.elapsed() + silent.longest_wait.get() / 2 >= self.args.retry_for
             {
                 let mut outcomes = Vec::from_iter(databases.iter().cloned().zip(outcomes));
                 // Their creation has failed, or another one has got the name.
@@ -224,6 +210,36 @@ impl Matching {
                 *outcome = Outcome::Deleted;
             }
         }
+    }
+}
+
+/// The cells that were busy or away in one round. The round skips their other databases.
+#[derive(Default)]
+struct SilentCells {
+    errors: RefCell<HashMap<CellId, String>>,
+    longest_wait: Cell<Duration>,
+}
+
+impl SilentCells {
+    /// Returns the outcome of a failed attempt, and records the database's cell if the error may pass.
+    fn outcome_of<T>(
+        &self,
+        database: &MatchedDatabase,
+        error: &anyhow::Error,
+        waited: Duration,
+    ) -> Outcome<T> {
+        let text = format!("{error:#}").replace(&database.uuid.to_string(), "UUID");
+        // The home lists a database before its creation has ended, and for a moment after its deletion.
+        if is_missing(error) {
+            return Outcome::Unreachable(text);
+        }
+        if !may_pass(error) {
+            return Outcome::Failed(text);
+        }
+        self.longest_wait.set(self.longest_wait.get().max(waited));
+        // One error stands for the cell, so that the report has one group for it.
+        let mut errors = self.errors.borrow_mut();
+        Outcome::Unreachable(errors.entry(database.cell).or_insert(text).clone())
     }
 }
 

@@ -4,22 +4,14 @@ mod apply;
 mod baseline;
 mod changed_files;
 mod checksums;
-mod dotenv;
-mod file_name;
-mod folder;
-mod layout;
 mod ledger;
 mod local;
 mod many;
 mod missing_files;
 mod other_tools;
 mod plan;
-mod script;
-mod second_folder;
-mod sections;
 mod trial;
 mod undo;
-mod wrangler;
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -27,15 +19,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use serde_json::json;
+use tidemark_migrations::dotenv;
+use tidemark_migrations::folder::Folder;
+use tidemark_migrations::wrangler::{self, Binding};
 use tidemark_protocol::pattern::NamePattern;
 
-use self::folder::Folder;
-pub(crate) use self::folder::read_text;
 use self::ledger::Ledger;
 pub(crate) use self::local::LocalSchema;
 use self::many::{Many, ManyArgs, RolloutArgs};
 use self::plan::Plan;
-use self::wrangler::Binding;
 use super::db::find_database;
 use super::statements::{self, FlawedGuard};
 use super::transfer::Target;
@@ -275,6 +267,7 @@ impl ProjectArgs {
             None => binding.folder()?,
         };
         folder.is_wranglers = binding.is_configured();
+        folder.note = terminal::print_note;
         Ok((folder, binding))
     }
 }

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
 use tidemark_apps::{Definition, VIEW, parse_statements, view_sql};
+use tidemark_migrations::folder::read_text;
 
 use self::compile::compile;
 pub(super) use self::guards::FlawedGuard;
-use super::migrations::{LocalSchema, ProjectArgs, read_text};
+use super::migrations::{LocalSchema, ProjectArgs};
 use crate::output::counted;
 use crate::terminal::{self, note};
 

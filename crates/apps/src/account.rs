@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_protocol::Failure;
+use tidemark_protocol::failure_texts::user_limit;
 use tidemark_protocol::live::Payer;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -75,10 +76,7 @@ impl Account {
             Activity::Socket => (limits.sockets, "sockets"),
         };
         if state.open[activity as usize] >= max {
-            return Err(Failure::overloaded(format!(
-                "{} {max} {what} at this node",
-                Self::OVER_LIMIT
-            )));
+            return Err(user_limit(&format!("{max} {what}")));
         }
         within(state.calls_until, now, "calls a second")?;
         within(state.time_until, now, "processor time")?;
@@ -87,9 +85,6 @@ impl Account {
         state.open[activity as usize] += 1;
         Ok(Permit(Arc::clone(self), activity))
     }
-
-    /// The beginning of every refusal by an account. The rest speaks only of the user.
-    pub const OVER_LIMIT: &str = "This user has reached the limit of";
 
     /// Counts processor time that the node has spent for the user.
     pub fn charge(&self, time: Duration) {
@@ -118,11 +113,8 @@ impl Account {
         let mut state = self.state.lock();
         let total = state.held_bytes - old + new;
         if new > old && total > HELD_BYTES_MAX {
-            let text = format!(
-                "{} {HELD_BYTES_MAX} bytes of live answers at this node",
-                Self::OVER_LIMIT
-            );
-            return Err(Failure::overloaded(text));
+            let limit = format!("{HELD_BYTES_MAX} bytes of live answers");
+            return Err(user_limit(&limit));
         }
         state.held_bytes = total;
         Ok(())
@@ -148,10 +140,7 @@ fn within(spent_until: Instant, now: Instant, what: &str) -> Result<(), Failure>
     let wait = spent_until.saturating_duration_since(now + BURST);
     match wait.is_zero() {
         true => Ok(()),
-        false => Err(
-            Failure::overloaded(format!("{} {what} at this node", Account::OVER_LIMIT))
-                .retry_after(wait),
-        ),
+        false => Err(user_limit(what).retry_after(wait)),
     }
 }
 

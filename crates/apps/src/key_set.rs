@@ -19,14 +19,15 @@ const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 #[derive(Debug)]
 pub struct KeySet(Vec<Arc<Key>>);
 
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) struct Key {
-    pub(crate) id: Option<String>,
-    pub(crate) material: Material,
+/// A public key that verifies tokens.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Key {
+    id: Option<String>,
+    material: Material,
 }
 
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Material {
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Material {
     Rsa {
         modulus: Vec<u8>,
         exponent: Vec<u8>,
@@ -101,6 +102,13 @@ impl KeySet {
 }
 
 impl Key {
+    pub fn ed25519(public: &[u8]) -> Self {
+        Self {
+            id: None,
+            material: Material::Ed25519(public.to_vec()),
+        }
+    }
+
     fn of(listed: Listed) -> Option<Self> {
         let bytes = |part: &Option<String>| {
             BASE64_URL_SAFE_NO_PAD

@@ -17,7 +17,7 @@ use hyper::{Request, Uri};
 use serde::{Deserialize, Serialize};
 use tidemark_host::{DiskPath, Environment, if_there, on_thread};
 use tidemark_net::{HttpClient, HttpOptions, TlsConnector, Trust};
-use tidemark_protocol::{Failure, with_causes};
+use tidemark_protocol::{Failure, failure_texts, with_causes};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -25,8 +25,6 @@ use tracing::{info, warn};
 use crate::key_set::{Key, KeySet};
 use crate::token::refused;
 
-/// The message for a token whose key this node has not been able to fetch.
-pub const NO_KEY: &str = "This node does not have the token's key yet: try again";
 const INTERVAL: Duration = Duration::from_secs(600);
 const FAILED_INTERVAL: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(5);
@@ -311,7 +309,7 @@ fn write(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
 }
 
 fn unavailable() -> Failure {
-    Failure::unavailable(NO_KEY).retry_after(Duration::from_secs(1))
+    failure_texts::no_key().retry_after(Duration::from_secs(1))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What end users need to reach a database without a server in between. The gateway has the routes.
+//! What end users need to reach a database without a server in between. `tidemark-live` has the routes.
 //!
 //! 1. The operator's file lists the [`Apps`]. An [`App`] joins one issuer of tokens to its databases, and keeps the issuer's keys.
 //! 2. A token that one of those keys has signed gives a [`User`], whose claims choose the database.
@@ -15,6 +15,7 @@ mod account;
 mod app;
 mod definition;
 mod guard;
+pub mod jwt;
 mod key_set;
 mod keys;
 mod settings;
@@ -28,7 +29,6 @@ pub use app::{App, Apps};
 pub use definition::{Definition, Step, Transaction, last_rows};
 pub use guard::GuardFlaw;
 pub use key_set::KeySet;
-pub use keys::NO_KEY;
 pub use settings::UserLimits;
 pub use statements::{StatementsError, VIEW, is_name, parse_statements, view_sql};
 pub use token::User;

@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Map, Value as Json, json};
 use tidemark_protocol::Failure;
 
 use crate::app::App;
-use crate::key_set::{Key, Material};
+use crate::jwt::{self, Key};
 
 /// The `kid` and the `iss` of these tokens.
 pub(crate) const KEY_ID: &str = "tidemark-dev";
@@ -28,11 +26,8 @@ impl TestUsers {
         let seed = digest(&SHA256, secret.as_bytes());
         let pair =
             Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).expect("any 32 bytes are a seed");
-        let material = Material::Ed25519(pair.public_key().as_ref().to_vec());
-        Self {
-            pair,
-            key: Arc::new(Key { id: None, material }),
-        }
+        let key = Arc::new(Key::ed25519(pair.public_key().as_ref()));
+        Self { pair, key }
     }
 }
 
@@ -62,11 +57,11 @@ impl App {
             ("exp", json!(now.saturating_add(life))),
         ];
         claims.extend(own.map(|(name, value)| (name.to_owned(), value)));
-        let parts = [json!({ "alg": "EdDSA", "kid": KEY_ID }), claims.into()];
-        let signed = parts
-            .map(|it| BASE64_URL_SAFE_NO_PAD.encode(it.to_string()))
-            .join(".");
-        let signature = BASE64_URL_SAFE_NO_PAD.encode(users.pair.sign(signed.as_bytes()));
-        Ok(format!("{signed}.{signature}"))
+        let header = json!({ "alg": "EdDSA", "kid": KEY_ID }).to_string();
+        Ok(jwt::sign(
+            &users.pair,
+            &header,
+            &Json::from(claims).to_string(),
+        ))
     }
 }

@@ -7,15 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde::Deserialize;
 use serde_json::Value as Json;
 use tidemark_protocol::{Failure, FailureKind, RequestId};
 
 use crate::account::Account;
 use crate::app::App;
-use crate::key_set::Key;
+use crate::jwt::{Key, Token};
 use crate::settings::TokenType;
 use crate::test_users;
 use crate::values::{self, Claims};
@@ -56,14 +54,12 @@ impl App {
     /// Returns the user of a token. It may wait for the issuer's keys.
     pub async fn verify(self: &Arc<Self>, token: &str, now_ms: u64) -> Result<User, Failure> {
         let malformed = || refused("is no signed JSON Web Token");
-        let decode = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed());
-        let (signed, signature) = token
-            .rsplit_once('.')
-            .filter(|_| token.len() <= TOKEN_BYTES_MAX)
+        let token = Some(token)
+            .filter(|text| text.len() <= TOKEN_BYTES_MAX)
+            .and_then(Token::<Header>::parse)
+            .filter(|token| token.signature.is_some())
             .ok_or_else(malformed)?;
-        let (header, payload) = signed.split_once('.').ok_or_else(malformed)?;
-        let header: Header = serde_json::from_slice(&decode(header)?).map_err(|_| malformed())?;
-        let (payload, signature) = (decode(payload)?, decode(signature)?);
+        let header = &token.header;
         let kind = header.check()?;
         let (key, is_test_user) = match (&self.test_users, &self.keys) {
             (Some(users), _) if header.kid.as_deref() == Some(test_users::KEY_ID) => {
@@ -76,10 +72,9 @@ impl App {
             ),
             (_, None) => return Err(refused("is not a test user's, and the app has no issuer")),
         };
-        if !key.has_signed(&header.alg, signed.as_bytes(), &signature) {
-            return Err(refused("has a wrong signature"));
-        }
-        let payload: Json = serde_json::from_slice(&payload).map_err(|_| malformed())?;
+        let payload = token.verify(&key, &header.alg);
+        let payload = payload.ok_or_else(|| refused("has a wrong signature"))?;
+        let payload: Json = serde_json::from_slice(payload).map_err(|_| malformed())?;
         match is_test_user {
             true if payload["aud"] != self.name => return Err(refused("is for another app")),
             true => {}

@@ -1,25 +1,29 @@
 //! What a voter, and above all a leader, does for its cluster in the background.
 
+use futures_util::future::BoxFuture;
+
 use crate::cluster::{Cluster, Progress};
 use crate::waits::repeat;
 
 impl Cluster {
     /// Does this voter's background work, once the cluster has cells. Returns when the cell must never serve again.
-    pub async fn run(&self) {
-        let work = async {
-            let mut changes = self.voter.catalogue_position();
-            while !self.directory.has_cells() && changes.changed().await.is_ok() {}
-            tokio::join!(
-                repeat("read this cell's state", || self.watch_replaced()),
-                self.keep_checking(),
-                self.lead(),
-            );
-        };
-        tokio::select! {
-            biased;
-            () = self.check.failed() => {}
-            () = work => {}
-        }
+    pub fn run(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let work = async {
+                let mut changes = self.voter.catalogue_position();
+                while !self.directory.has_cells() && changes.changed().await.is_ok() {}
+                tokio::join!(
+                    repeat("read this cell's state", || self.watch_replaced()),
+                    self.keep_checking(),
+                    self.lead(),
+                );
+            };
+            tokio::select! {
+                biased;
+                () = self.check.failed() => {}
+                () = work => {}
+            }
+        })
     }
 
     /// Does the leader's work in each term that this node serves.

@@ -13,7 +13,11 @@
 //! The home may hear of a deletion after the client. So a name is refused as taken only if its database is still found.
 
 use fail::fail_point;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use tidemark_catalogue::answers::{self, AnswerRow};
+use tidemark_catalogue::databases;
+use tidemark_catalogue::registry::{Claim, GenerationRange, NameState, Row};
 use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::node::{DatabaseInfo, Outcome};
 use tidemark_protocol::placement::{CellId, CellState};
@@ -23,13 +27,9 @@ use tidemark_protocol::{
 use tokio::sync::RwLockReadGuard;
 use tokio::time::sleep;
 
-use crate::answers::{self, AnswerRow};
 use crate::cluster::Cluster;
 use crate::failures::{not_serving, refused, unavailable};
-use crate::generations::GenerationRange;
 use crate::questions::Question;
-use crate::registry::{Claim, NameState, Row};
-use crate::statements::{statement, text};
 use crate::waits::{HOME_WAIT, PAUSE_MAX, PAUSE_MIN};
 
 /// The outcome of [`Cluster::claim`].
@@ -63,76 +63,80 @@ impl Cluster {
 
     /// Fails early if a claim would: before the content is copied, and without a write. Returns the database that an earlier
     /// try of the request created.
-    pub async fn check_name(
-        &self,
+    pub fn check_name<'a>(
+        &'a self,
         term: Term,
-        name: &str,
+        name: &'a str,
         request: Option<RequestId>,
-    ) -> Result<Option<DatabaseInfo>, Failure> {
-        let deadline = Deadline::after(HOME_WAIT);
-        let asked = async {
-            self.wait_told(deadline).await?;
-            let name = name.to_owned();
-            self.ask_home(term, Question::Rival { name, request }, deadline)
-                .await
-        };
-        let rival: Option<Row> = asked.await.map_err(|it| not_granted(name, &it))?;
-        if let Some(rival) = rival.filter(|rival| rival.state != NameState::Claimed)
-            && let Some(created) = self.created_by(term, &rival, request).await?
-        {
-            return Ok(Some(created));
-        }
-        self.check_open(self.own()).map(|()| None)
+    ) -> BoxFuture<'a, Result<Option<DatabaseInfo>, Failure>> {
+        Box::pin(async move {
+            let deadline = Deadline::after(HOME_WAIT);
+            let asked = async {
+                self.wait_told(deadline).await?;
+                let name = name.to_owned();
+                self.ask_home(term, Question::Rival { name, request }, deadline)
+                    .await
+            };
+            let rival: Option<Row> = asked.await.map_err(|it| not_granted(name, &it))?;
+            if let Some(rival) = rival.filter(|rival| rival.state != NameState::Claimed)
+                && let Some(created) = self.created_by(term, &rival, request).await?
+            {
+                return Ok(Some(created));
+            }
+            self.check_open(self.own()).map(|()| None)
+        })
     }
 
     /// Claims the final name of an unfinished database.
-    pub async fn claim(
-        &self,
+    pub fn claim<'a>(
+        &'a self,
         term: Term,
         database: LocalId,
-        created_at: &str,
+        created_at: &'a str,
         request: Option<RequestId>,
-    ) -> Result<Claimed, Failure> {
-        if gives_names_alone() {
-            return Ok(Claimed::Granted(Vec::new()));
-        }
-        let claim = self.claim_of(database, created_at, request)?;
-        let (name, deadline) = (&claim.entry.name, Deadline::after(HOME_WAIT));
-        let failed = |failure| not_granted(name, &failure);
-        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-        let mut has_told = false;
-        loop {
-            fail_point!("cells::before_claim");
-            let asked = self.ask_home(term, Question::Claim(claim.clone()), deadline);
-            let verdict: Verdict = asked.await.map_err(failed)?;
-            match verdict.holder {
-                Some(ref holder) if holder.entry.uuid == claim.entry.uuid => {
-                    fail_point!("cells::after_claim");
-                    let earlier = verdict.answers.iter().find(|row| row.is_of(request));
-                    if let Some(created) = earlier.and_then(|row| created(row, name)) {
-                        return Ok(Claimed::Before(created));
-                    }
-                    let inherited = self.inherit(term, &claim.entry, &verdict).await;
-                    return inherited.map(Claimed::Granted).map_err(failed);
-                }
-                // This cell may know more of the holder than the home does.
-                Some(ref holder) if holder.cell == self.own() && !has_told => {
-                    self.wait_told(deadline).await.map_err(failed)?;
-                    has_told = true;
-                    continue;
-                }
-                Some(ref holder) if holder.state != NameState::Claimed => {
-                    if let Some(created) = self.created_by(term, holder, request).await? {
-                        return Ok(Claimed::Before(created));
-                    }
-                }
-                Some(_) | None => {}
+    ) -> BoxFuture<'a, Result<Claimed, Failure>> {
+        Box::pin(async move {
+            if gives_names_alone() {
+                return Ok(Claimed::Granted(Vec::new()));
             }
-            if deadline.remaining() < 2 * PAUSE_MAX {
-                return Err(undecided(name, verdict.holder.as_ref(), request));
+            let claim = self.claim_of(database, created_at, request)?;
+            let (name, deadline) = (&claim.entry.name, Deadline::after(HOME_WAIT));
+            let failed = |failure| not_granted(name, &failure);
+            let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+            let mut has_told = false;
+            loop {
+                fail_point!("cells::before_claim");
+                let asked = self.ask_home(term, Question::Claim(claim.clone()), deadline);
+                let verdict: Verdict = asked.await.map_err(failed)?;
+                match verdict.holder {
+                    Some(ref holder) if holder.entry.uuid == claim.entry.uuid => {
+                        fail_point!("cells::after_claim");
+                        let earlier = verdict.answers.iter().find(|row| row.is_of(request));
+                        if let Some(created) = earlier.and_then(|row| created(row, name)) {
+                            return Ok(Claimed::Before(created));
+                        }
+                        let inherited = self.inherit(term, &claim.entry, &verdict).await;
+                        return inherited.map(Claimed::Granted).map_err(failed);
+                    }
+                    // This cell may know more of the holder than the home does.
+                    Some(ref holder) if holder.cell == self.own() && !has_told => {
+                        self.wait_told(deadline).await.map_err(failed)?;
+                        has_told = true;
+                        continue;
+                    }
+                    Some(ref holder) if holder.state != NameState::Claimed => {
+                        if let Some(created) = self.created_by(term, holder, request).await? {
+                            return Ok(Claimed::Before(created));
+                        }
+                    }
+                    Some(_) | None => {}
+                }
+                if deadline.remaining() < 2 * PAUSE_MAX {
+                    return Err(undecided(name, verdict.holder.as_ref(), request));
+                }
+                sleep(backoff.pause()).await;
             }
-            sleep(backoff.pause()).await;
-        }
+        })
     }
 
     fn claim_of(
@@ -163,8 +167,7 @@ impl Cluster {
     ) -> Result<Vec<Statement>, Failure> {
         if verdict.deleted_by.is_some() {
             // A retry of that deletion must not delete the new database. Any write under its id makes it a repeated one.
-            let sql = "UPDATE databases SET name = name WHERE uuid = ?";
-            let touch = vec![statement(sql, [text(entry.id)])];
+            let touch = vec![databases::touch(entry.id)];
             self.voter
                 .write(term, LocalId::CATALOGUE, touch, verdict.deleted_by)
                 .await?;

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use tidemark_catalogue::Catalogue;
+use tidemark_catalogue::deletions::Deletion;
 use tidemark_directory::{Directory, Listing};
 use tidemark_host::Deadline;
 use tidemark_net::ClusterSecret;
-use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::placement::{CellId, CellVoter, Cells};
-use tidemark_protocol::{Catalogue, Failure, LocalId, Position, Region, Statement, Term};
+use tidemark_protocol::{Failure, LocalId, Position, Region, Statement, Term};
 use tokio::sync::{RwLock, watch};
 use tokio::time::Instant;
 

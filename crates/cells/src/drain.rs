@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use tidemark_catalogue::moves::{self, RowState};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellId, CellState, Destination, MoveAction};
 use tidemark_protocol::{CatalogueEntry, Failure, FailureKind, Term};
 
 use crate::failures::refused;
-use crate::moves_table::{self, RowState};
 use crate::operations::Operations;
-use crate::statements::{integer, statement};
 use crate::steps::{Drain, Step};
 use crate::waits::HOME_WAIT;
 
@@ -83,12 +82,10 @@ impl Operations {
     pub(crate) async fn move_away(&self, drain: &Drain) -> Result<DrainProgress, Failure> {
         self.check_rejoined()?;
         let voter = &*self.cluster.voter;
-        let last = statement("SELECT json(coalesce(max(rowid), 0)) FROM moves", []);
-        let after = drain.after.or(self.read(last).await?.pop()).unwrap_or(0);
+        let after = drain.after.unwrap_or(moves::last_rowid(voter).await?);
         let change = self.cluster.change()?;
-        let unfinished = moves_table::unfinished(voter).await?;
-        let refusals =
-            moves_table::select(voter, "state = 'refused' AND rowid > ?", [integer(after)]).await?;
+        let unfinished = moves::unfinished(voter).await?;
+        let refusals = moves::refused_after(voter, after).await?;
         let mut progress = DrainProgress {
             after,
             continues: !unfinished.is_empty(),
@@ -176,9 +173,8 @@ impl Operations {
 
     pub(crate) async fn cancel_moves(&self, term: Term) -> Result<(), Failure> {
         let cluster = &self.cluster;
-        for row in moves_table::select(&*cluster.voter, "state = 'leaving'", []).await? {
-            let refuse =
-                moves_table::refuse(row.target, "the drain was undone", cluster.clock.unix_ms());
+        for row in moves::leaving(&*cluster.voter).await? {
+            let refuse = moves::refuse(row.target, "the drain was undone", cluster.clock.unix_ms());
             cluster.write_catalogue(term, refuse).await?;
         }
         Ok(())

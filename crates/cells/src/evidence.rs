@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidemark_catalogue::Catalogue;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Catalogue, ClusterId, Epoch, LocalId, Position};
+use tidemark_protocol::{ClusterId, Epoch, LocalId, Position};
 
 /// The path to which an [`Inquiry`] is posted.
 pub(crate) const EVIDENCE_PATH: &str = "/tidemark/v1/cells/evidence";

@@ -1,5 +1,6 @@
 //! The failures that several parts of this crate report.
 
+pub(crate) use tidemark_protocol::failure_texts::replaced;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind};
 
@@ -21,13 +22,6 @@ pub(crate) fn not_serving() -> Failure {
     unavailable("this node does not lead its cell, or not yet")
 }
 
-pub(crate) fn malformed(reason: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        FailureKind::Internal,
-        format!("a record of names is malformed: {reason}"),
-    )
-}
-
 /// The failure of any request to a cell that has yet to rejoin.
 pub fn not_rejoined(cell: CellId) -> Failure {
     let text = format!(
@@ -39,12 +33,6 @@ pub fn not_rejoined(cell: CellId) -> Failure {
 pub(crate) fn removed(cell: CellId) -> Failure {
     unavailable(format!(
         "cell {cell} was removed from the cluster: stop its nodes"
-    ))
-}
-
-pub(crate) fn replaced(cell: CellId) -> Failure {
-    unavailable(format!(
-        "cell {cell} was recovered on other nodes: stop its old voters, and send their clients and replicas to the new ones"
     ))
 }
 

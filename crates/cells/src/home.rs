@@ -1,18 +1,20 @@
 //! How the leader of a cell asks the home, and how the home answers. Every question is safe to repeat.
 
 use fail::fail_point;
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use tidemark_catalogue::answers::{self, AnswerRow};
+use tidemark_catalogue::malformed;
+use tidemark_catalogue::registry::Registry;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::FirstAnswer;
 use tidemark_protocol::placement::{CellId, CellState};
 use tidemark_protocol::{Failure, LocalId, RequestId, Term};
 
-use crate::answers::{self, AnswerRow};
 use crate::cluster::Cluster;
-use crate::failures::{malformed, not_rejoined, refused, removed, replaced};
+use crate::failures::{not_rejoined, refused, removed, replaced};
 use crate::questions::{HOME_PATH, Message, Question};
-use crate::registry::Registry;
 
 impl Cluster {
     /// Asks the home's leader, which may be this node.
@@ -104,9 +106,14 @@ impl Cluster {
     }
 
     /// Returns the answer to an earlier try of a request, if this voter has it.
-    pub async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
-        let row = self.answer_row(request).await?;
-        row.map(|row| row.first_answer()).transpose()
+    pub fn first_answer(
+        &self,
+        request: RequestId,
+    ) -> BoxFuture<'_, Result<Option<FirstAnswer>, Failure>> {
+        Box::pin(async move {
+            let row = self.answer_row(request).await?;
+            row.map(|row| row.first_answer()).transpose()
+        })
     }
 
     /// Looks in the catalogue, and at the home also in the registry.

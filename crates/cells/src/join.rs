@@ -12,21 +12,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fail::fail_point;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use tidemark_catalogue::settings::{self, set_cell, set_revoked, set_setting};
+use tidemark_catalogue::{cell_schema, databases};
 use tidemark_directory::ClusterSettings;
 use tidemark_host::{Deadline, timestamp};
-use tidemark_protocol::catalogue::{Hidden, OWN_CELL, PLACEMENT_SCHEMA};
 use tidemark_protocol::placement::{CellEntry, CellId, CellState, CellVoter};
-use tidemark_protocol::{
-    BookmarkKey, Failure, FailureKind, Incarnation, LocalId, Region, Statement, Term,
-};
+use tidemark_protocol::{BookmarkKey, Failure, FailureKind, Incarnation, Region, Statement, Term};
 
 use crate::cluster::Cluster;
 use crate::failures::refused;
-use crate::statements::{SET_SETTING, set_cell, set_revoked, set_setting, statement, text};
-use crate::voter::read_json;
 use crate::waits::HOME_WAIT;
-use crate::{moves_table, untold};
 
 pub(crate) const JOIN_PATH: &str = "/tidemark/v1/home/join";
 /// The time for one try. The home continues when it has passed.
@@ -54,34 +51,36 @@ impl Cluster {
     ///
     /// Returns the cluster's key, and the statements that complete the first catalogue. After [`FailureKind::BadRequest`],
     /// asking again does not help.
-    pub async fn join(
+    pub fn join(
         &self,
         founder: Incarnation,
-    ) -> Result<(BookmarkKey, Vec<Statement>), Failure> {
-        let CellEntry {
-            region,
-            voters,
-            backup,
-            ..
-        } = self.own_entry()?;
-        let request = JoinCell {
-            founder,
-            region,
-            voters,
-            backup,
-        };
-        let deadline = Deadline::after(JOIN_WAIT);
-        let asked = self
-            .directory
-            .call(CellId::HOME, JOIN_PATH, &request, deadline);
-        let Joined { cell, settings } = asked.await?;
-        fail_point!("cells::after_join");
-        tracing::info!(%cell, "the home has admitted this cell");
-        let mut statements = cell_schema(cell);
-        let cells = settings.cells.iter().flat_map(|cells| cells.all.values());
-        statements.extend(cells.map(set_cell));
-        statements.extend(settings.revoked.iter().map(set_revoked));
-        Ok((settings.bookmark_key, statements))
+    ) -> BoxFuture<'_, Result<(BookmarkKey, Vec<Statement>), Failure>> {
+        Box::pin(async move {
+            let CellEntry {
+                region,
+                voters,
+                backup,
+                ..
+            } = self.own_entry()?;
+            let request = JoinCell {
+                founder,
+                region,
+                voters,
+                backup,
+            };
+            let deadline = Deadline::after(JOIN_WAIT);
+            let asked = self
+                .directory
+                .call(CellId::HOME, JOIN_PATH, &request, deadline);
+            let Joined { cell, settings } = asked.await?;
+            fail_point!("cells::after_join");
+            tracing::info!(%cell, "the home has admitted this cell");
+            let mut statements = cell_schema(cell);
+            let cells = settings.cells.iter().flat_map(|cells| cells.all.values());
+            statements.extend(cells.map(set_cell));
+            statements.extend(settings.revoked.iter().map(set_revoked));
+            Ok((settings.bookmark_key, statements))
+        })
     }
 
     /// Admits a cell, at the home. The work continues if the asker leaves, since step 3 may take longer than it waits.
@@ -92,12 +91,8 @@ impl Cluster {
     ) -> Result<Joined, Failure> {
         let work = tokio::spawn(async move {
             let _changing = self.lock_cells(term).await?;
-            let key = text(format!("{FOUNDER}{}", join.founder));
-            let known = statement("SELECT value FROM settings WHERE key = ?", [key]);
-            let cell = match read_json(&*self.voter, LocalId::CATALOGUE, known)
-                .await?
-                .pop()
-            {
+            let key = format!("{FOUNDER}{}", join.founder);
+            let cell = match settings::read(&*self.voter, key).await? {
                 Some(cell) => cell,
                 None => self.add_cell(term, join).await?,
             };
@@ -181,22 +176,6 @@ impl Cluster {
 
     /// Returns the statement that adds the registry to the catalogue, unless it is there.
     pub(crate) fn list_registry(&self) -> Statement {
-        let sql = "INSERT INTO databases(uuid, name, created_at, replicated) VALUES (?, ?, ?, 0) ON CONFLICT DO NOTHING";
-        let registry = [
-            text(LocalId::REGISTRY),
-            text(Hidden::Registry.name(LocalId::REGISTRY, "registry")),
-            text(timestamp(self.clock.unix_ms())),
-        ];
-        statement(sql, registry)
+        databases::insert_registry(&timestamp(self.clock.unix_ms()))
     }
-}
-
-/// Returns the statements that make a catalogue that of one cell among several.
-fn cell_schema(own: CellId) -> Vec<Statement> {
-    vec![
-        statement(PLACEMENT_SCHEMA, []),
-        statement(moves_table::SCHEMA, []),
-        statement(&untold::schema(), []),
-        statement(SET_SETTING, [text(OWN_CELL), own.0.into()]),
-    ]
 }

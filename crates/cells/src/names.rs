@@ -1,5 +1,8 @@
 //! Looks up and lists names: in this cell's catalogue, in its records of moves, and at the home in the registry.
 
+use futures_util::future::BoxFuture;
+use tidemark_catalogue::registry::{self, Row};
+use tidemark_catalogue::untold;
 use tidemark_directory::Whereabouts;
 use tidemark_protocol::node::{DatabaseInfo, DatabaseList, ListDatabases};
 use tidemark_protocol::pattern::{MATCHES_MAX, MatchedDatabase, NamePattern};
@@ -10,13 +13,7 @@ use tidemark_protocol::{
 
 use crate::cluster::Cluster;
 use crate::failures::unavailable;
-use crate::registry::Row;
-use crate::statements::{statement, text};
-use crate::voter::read_json;
 use crate::waits::HOME_WAIT;
-
-/// The most names in one answer about a prefix.
-const PAGE: usize = 1000;
 
 /// What one voter has on record about names. Tests compare it with the catalogues.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -91,86 +88,80 @@ impl Cluster {
         after: &str,
     ) -> Result<Vec<String>, Failure> {
         self.require_home()?;
-        let (database, visible) = match self.uses_registry() {
-            true => (LocalId::REGISTRY, "names WHERE forget_ms IS NULL"),
-            false => (LocalId::CATALOGUE, "databases WHERE name GLOB '[^!/]*'"),
-        };
-        let sql = format!(
-            "SELECT json_quote(name) FROM {visible} AND name >= ? AND name < ? AND name <> ? ORDER BY name LIMIT {PAGE}"
-        );
-        let end = format!("{prefix}{}", char::MAX);
-        let query = statement(&sql, [prefix.max(after), &end, after].map(text));
-        read_json(&*self.voter, database, query).await
+        registry::names_after(&*self.voter, self.uses_registry(), prefix, after).await
     }
 
     /// Returns the next databases that match, in the order of their names. A page never ends between two of one name.
-    pub async fn matching(
-        &self,
-        pattern: &NamePattern,
-        after: &str,
-    ) -> Result<Vec<MatchedDatabase>, Failure> {
-        self.require_home()?;
-        if !self.uses_registry() {
-            let catalogue = self.catalogue()?;
-            let is_wanted =
-                |it: &&CatalogueEntry| it.final_name() > after && pattern.matches(it.final_name());
-            let mut matched =
-                Vec::from_iter(catalogue.finished().filter(is_wanted).take(MATCHES_MAX));
-            let last = matched.get(MATCHES_MAX - 1).map(|it| it.name.as_str());
-            let unfinished = catalogue.unfinished().filter(is_wanted);
-            matched.extend(unfinished.filter(|it| last.is_none_or(|last| it.final_name() <= last)));
-            matched.sort_by_key(|it| it.final_name());
-            let describe = |it: &CatalogueEntry| MatchedDatabase {
-                uuid: it.uuid,
-                name: it.final_name().to_owned(),
-                cell: CellId::HOME,
-                is_being_created: it.is_unfinished(),
-            };
-            return Ok(matched.into_iter().map(describe).collect());
-        }
-        let later = "FROM names WHERE forget_ms IS NULL AND name > ?1 AND name GLOB ?2";
-        let sql = format!(
-            "SELECT json_object('uuid', uuid, 'name', name, 'cell', cell, \
-             'is_being_created', json(iif(state = 'claimed', 'true', 'false'))) {later} \
-             AND name <= (SELECT max(name) FROM (SELECT name {later} ORDER BY name LIMIT {MATCHES_MAX})) ORDER BY name"
-        );
-        let query = statement(&sql, [text(after), text(pattern)]);
-        read_json(&*self.voter, LocalId::REGISTRY, query).await
+    pub fn matching<'a>(
+        &'a self,
+        pattern: &'a NamePattern,
+        after: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<MatchedDatabase>, Failure>> {
+        Box::pin(async move {
+            self.require_home()?;
+            if !self.uses_registry() {
+                let catalogue = self.catalogue()?;
+                let is_wanted = |it: &&CatalogueEntry| {
+                    it.final_name() > after && pattern.matches(it.final_name())
+                };
+                let mut matched =
+                    Vec::from_iter(catalogue.finished().filter(is_wanted).take(MATCHES_MAX));
+                let last = matched.get(MATCHES_MAX - 1).map(|it| it.name.as_str());
+                let unfinished = catalogue.unfinished().filter(is_wanted);
+                matched.extend(
+                    unfinished.filter(|it| last.is_none_or(|last| it.final_name() <= last)),
+                );
+                matched.sort_by_key(|it| it.final_name());
+                let describe = |it: &CatalogueEntry| MatchedDatabase {
+                    uuid: it.uuid,
+                    name: it.final_name().to_owned(),
+                    cell: CellId::HOME,
+                    is_being_created: it.is_unfinished(),
+                };
+                return Ok(matched.into_iter().map(describe).collect());
+            }
+            self.registry().matching(pattern, after).await
+        })
     }
 
     /// Lists the databases of all cells from the registry. One that is being created is listed from its claim on.
-    pub async fn list(&self, list: &ListDatabases) -> Result<DatabaseList, Failure> {
-        self.require_home()?;
-        let (rows, total) = self.registry().list(list).await?;
-        let databases = rows.into_iter().map(|row| self.describe(row));
-        let databases = databases.collect::<Result<_, _>>()?;
-        Ok(DatabaseList { databases, total })
+    pub fn list<'a>(
+        &'a self,
+        list: &'a ListDatabases,
+    ) -> BoxFuture<'a, Result<DatabaseList, Failure>> {
+        Box::pin(async move {
+            self.require_home()?;
+            let (rows, total) = self.registry().list(list).await?;
+            let databases = rows.into_iter().map(|row| self.describe(row));
+            let databases = databases.collect::<Result<_, _>>()?;
+            Ok(DatabaseList { databases, total })
+        })
     }
 
     /// Reads all that this voter has on record about names.
-    pub async fn names(&self) -> Result<Names, Failure> {
-        let is_database = |entry: &&CatalogueEntry| entry.id != LocalId::REGISTRY;
-        let mut names = Names {
-            invisible: self.catalogue()?.invisible().filter(is_database).count(),
-            ..Names::default()
-        };
-        if !self.uses_registry() {
-            return Ok(names);
-        }
-        let count = statement("SELECT json(count(*)) FROM untold", []);
-        let count = read_json(&*self.voter, LocalId::CATALOGUE, count);
-        names.untold = count.await?.pop().unwrap_or(0);
-        if self.own() == CellId::HOME {
-            let all = ListDatabases {
-                limit: u64::MAX,
-                ..ListDatabases::default()
+    pub fn names(&self) -> BoxFuture<'_, Result<Names, Failure>> {
+        Box::pin(async move {
+            let is_database = |entry: &&CatalogueEntry| entry.id != LocalId::REGISTRY;
+            let mut names = Names {
+                invisible: self.catalogue()?.invisible().filter(is_database).count(),
+                ..Names::default()
             };
-            let rows = self.registry().list(&all).await?.0.into_iter();
-            names.registry = rows
-                .map(|it| (it.entry.name, it.entry.uuid, it.cell))
-                .collect();
-        }
-        Ok(names)
+            if !self.uses_registry() {
+                return Ok(names);
+            }
+            names.untold = untold::count(&*self.voter).await?;
+            if self.own() == CellId::HOME {
+                let all = ListDatabases {
+                    limit: u64::MAX,
+                    ..ListDatabases::default()
+                };
+                let rows = self.registry().list(&all).await?.0.into_iter();
+                names.registry = rows
+                    .map(|it| (it.entry.name, it.entry.uuid, it.cell))
+                    .collect();
+            }
+            Ok(names)
+        })
     }
 
     /// Describes a database from its row alone, as if it were empty.

@@ -14,17 +14,16 @@ use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tidemark_catalogue::settings::{set_cell, set_revoked};
+use tidemark_catalogue::{malformed, moves};
 use tidemark_directory::{ClusterSettings, reply};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState, MoveAction, MoveStatus};
 use tidemark_protocol::{ClusterId, DatabaseId, Failure, LocalId, Regions, Statement, Term};
 
 use crate::cluster::Cluster;
-use crate::failures::{REHEARSAL, malformed, not_rejoined, refused, unavailable};
-use crate::moves_table;
-use crate::statements::{set_cell, set_revoked};
+use crate::failures::{REHEARSAL, not_rejoined, refused, unavailable};
 use crate::steps::{Description, Drain, STEP_PATH, Step};
-use crate::voter::read_json;
 use crate::waits::HOME_WAIT;
 
 /// The path to which an [`Operation`] is posted, with the cluster secret.
@@ -270,7 +269,7 @@ impl Operations {
 
     async fn description(&self) -> Result<Description, Failure> {
         let cluster = &self.cluster;
-        let moves = moves_table::unfinished(&*cluster.voter).await?.len();
+        let moves = moves::unfinished(&*cluster.voter).await?.len();
         let catalogue = cluster.catalogue()?;
         Ok(Description {
             entry: cluster.own_entry()?,
@@ -319,14 +318,6 @@ impl Operations {
             true => Err(not_rejoined(self.cluster.own())),
             false => Ok(()),
         }
-    }
-
-    /// Runs a query of the catalogue whose one column is JSON.
-    pub(crate) async fn read<T: DeserializeOwned>(
-        &self,
-        query: Statement,
-    ) -> Result<Vec<T>, Failure> {
-        read_json(&*self.cluster.voter, LocalId::CATALOGUE, query).await
     }
 }
 

@@ -1,12 +1,11 @@
 //! What the leader of a cell asks the home. [`crate::home`] answers.
 
 use serde::{Deserialize, Serialize};
+use tidemark_catalogue::answers::AnswerRow;
+use tidemark_catalogue::registry::{Claim, Notice, Sweep};
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::placement::{CellEntry, CellId};
 use tidemark_protocol::{ClusterId, Epoch, RequestId};
-
-use crate::answers::AnswerRow;
-use crate::registry::{Claim, Notice, Sweep};
 
 /// The path to which a [`Message`] is posted.
 pub(crate) const HOME_PATH: &str = "/tidemark/v1/home";

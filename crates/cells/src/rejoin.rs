@@ -27,28 +27,24 @@ mod stays;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use serde::de::DeserializeOwned;
+use tidemark_catalogue::moves::recovery::Stay;
+use tidemark_catalogue::registry::Registered;
+use tidemark_catalogue::settings::{self, LOST, remove_setting};
 use tidemark_protocol::placement::{CellId, CellState};
-use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Statement, Term};
+use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Term};
 use tokio::time::{sleep, timeout};
 
-use self::decision::{Registered, decide};
+use self::decision::decide;
 use crate::cluster::Cluster;
 use crate::failures::{not_rejoined, not_serving, refused, unavailable};
 use crate::operations::Operations;
-use crate::statements::{LOST, json, remove_setting, statement, text};
-use crate::steps::{Action, Change, Description, Rejoin, Stay, Step};
-use crate::voter::read_json;
+use crate::steps::{Action, Change, Description, Rejoin, Step};
 use crate::waits::{HOME_WAIT, NEWS_WAIT};
 
 /// Stands for the epoch of such a cell.
 pub(crate) const NEVER: Epoch = Epoch(u32::MAX);
 /// The databases that are decided at a time.
 const BATCH: usize = 1000;
-
-const REPORTS: &str = "CREATE TABLE IF NOT EXISTS reports(cell INTEGER NOT NULL, epoch INTEGER NOT NULL, \
-     line TEXT NOT NULL, PRIMARY KEY(cell, epoch, line)) STRICT, WITHOUT ROWID";
-const REGISTERED: &str = "SELECT json_object('uuid', uuid, 'name', name, 'state', state, 'cell', cell, 'moves', moves) FROM names";
 
 /// The recovered and the lost cells, with their new epochs.
 type Recovered = BTreeMap<CellId, Epoch>;
@@ -122,7 +118,7 @@ impl Operations {
                 )));
             }
         }
-        self.report_of(term, cell, epoch).await
+        self.cluster.registry().report_of(term, cell, epoch).await
     }
 
     /// Steps 2 to 6.
@@ -133,11 +129,7 @@ impl Operations {
     ) -> Result<(), Failure> {
         let waiting = cells.values().filter(|it| it.awaits_rejoin);
         let waiting: Recovered = waiting.map(|it| (it.entry.id, it.epoch())).collect();
-        let lost = statement(
-            "SELECT value FROM settings WHERE key GLOB ?",
-            [text(format!("{LOST}*"))],
-        );
-        let lost: Vec<CellId> = self.read(lost).await?;
+        let lost = settings::lost_cells(&*self.cluster.voter).await?;
         let mut recovered = waiting.clone();
         recovered.extend(lost.iter().map(|cell| (*cell, NEVER)));
         let all: Vec<_> = cells.into_keys().collect();
@@ -159,11 +151,7 @@ impl Operations {
             sleep(NEWS_WAIT).await;
         }
         for cell in recovered.keys() {
-            let there = statement(
-                "SELECT json_quote(uuid) FROM names WHERE cell = ? AND forget_ms IS NULL",
-                [cell.0.into()],
-            );
-            uuids.extend(self.read_registry::<DatabaseId>(there).await?);
+            uuids.extend(self.cluster.registry().databases_in(*cell).await?);
         }
         for batch in Vec::from_iter(uuids).chunks(BATCH) {
             let read_stays = async || {
@@ -229,8 +217,8 @@ impl Operations {
         stays: Vec<Stay>,
         vanished: &BTreeSet<LocalId>,
     ) -> Result<(), Failure> {
-        let sql = format!("{REGISTERED} WHERE uuid IN (SELECT value FROM json_each(?))");
-        let rows: Vec<Registered> = self.read_registry(statement(&sql, [json(&uuids)])).await?;
+        let registry = self.cluster.registry();
+        let rows = registry.rows_of(uuids).await?;
         let mut known: BTreeMap<_, _> = rows
             .into_iter()
             .map(|row| (row.uuid, (Some(row), Vec::new())))
@@ -242,19 +230,19 @@ impl Operations {
         for (uuid, (registered, stays)) in known {
             let decision = decide(stays, registered.as_ref(), &cells, vanished);
             for line in &decision.report {
-                self.note(term, recovered, line).await?;
+                registry.add_to_reports(term, recovered, line).await?;
             }
             if decision.unregisters {
-                self.write_registry(
-                    term,
-                    statement("DELETE FROM names WHERE uuid = ?", [text(uuid)]),
-                )
-                .await?;
+                registry.remove(term, uuid).await?;
             }
             for (stay, mut action) in decision.actions {
                 // In a living cell, it would at once get the requests for another database of its name.
                 if let Action::TakeBack { name, .. } = &mut action
-                    && self.holders(name).await?.iter().any(|it| it.uuid != uuid)
+                    && registry
+                        .holders(name)
+                        .await?
+                        .iter()
+                        .any(|it| it.uuid != uuid)
                 {
                     *name = self.note_new_name(term, recovered, name, uuid).await?;
                 }
@@ -272,7 +260,7 @@ impl Operations {
         while let Some(first) = names.first().cloned() {
             let mut changed = BTreeSet::new();
             for name in &names {
-                let mut holders = self.holders(name).await?;
+                let mut holders = self.cluster.registry().holders(name).await?;
                 holders.sort_by_key(|it| recovered.contains_key(&it.cell));
                 for Registered { uuid, cell, .. } in holders.into_iter().skip(1) {
                     let (from, to) = (
@@ -298,14 +286,6 @@ impl Operations {
         Ok(())
     }
 
-    /// Returns the databases that have a name, the youngest first.
-    async fn holders(&self, name: &str) -> Result<Vec<Registered>, Failure> {
-        let sql = format!(
-            "{REGISTERED} WHERE name = ? AND forget_ms IS NULL ORDER BY entry ->> 'created_at' DESC"
-        );
-        self.read_registry(statement(&sql, [text(name)])).await
-    }
-
     async fn note_new_name(
         &self,
         term: Term,
@@ -317,32 +297,9 @@ impl Operations {
         let new = format!("{name:.100}-recovered-{:08x}", uuid.tag());
         let line =
             format!("{name}: another database has this name now, so {uuid} is named '{new}'");
-        self.note(term, recovered, &line).await.map(|()| new)
-    }
-
-    async fn note(&self, term: Term, recovered: &Recovered, line: &str) -> Result<(), Failure> {
-        self.write_registry(term, statement(REPORTS, [])).await?;
-        for (cell, epoch) in recovered {
-            let row = [cell.0.into(), epoch.0.into(), text(line)];
-            self.write_registry(
-                term,
-                statement("INSERT OR IGNORE INTO reports VALUES (?, ?, ?)", row),
-            )
-            .await?;
-        }
-        Ok(())
-    }
-
-    pub(crate) async fn report_of(
-        &self,
-        term: Term,
-        cell: CellId,
-        epoch: Epoch,
-    ) -> Result<Vec<String>, Failure> {
-        self.write_registry(term, statement(REPORTS, [])).await?;
-        let sql = "SELECT json_quote(line) FROM reports WHERE cell = ? AND epoch = ? ORDER BY line";
-        self.read_registry(statement(sql, [cell.0.into(), epoch.0.into()]))
-            .await
+        let registry = self.cluster.registry();
+        registry.add_to_reports(term, recovered, &line).await?;
+        Ok(new)
     }
 
     /// Step 6, at a recovered cell.
@@ -359,20 +316,5 @@ impl Operations {
             true => Ok(()),
             false => Err(cluster.check.failure().unwrap_or_else(not_serving)),
         }
-    }
-
-    async fn read_registry<T: DeserializeOwned>(
-        &self,
-        query: Statement,
-    ) -> Result<Vec<T>, Failure> {
-        read_json(&*self.cluster.voter, LocalId::REGISTRY, query).await
-    }
-
-    async fn write_registry(&self, term: Term, change: Statement) -> Result<(), Failure> {
-        let written = self
-            .cluster
-            .voter
-            .write(term, LocalId::REGISTRY, vec![change], None);
-        written.await.map(drop)
     }
 }

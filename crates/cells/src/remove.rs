@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
+use tidemark_catalogue::moves;
+use tidemark_catalogue::settings::{LOST, set_cell, set_setting};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Failure, Term};
 
 use crate::failures::refused;
-use crate::moves_table;
 use crate::operations::Operations;
 use crate::rejoin::NEVER;
-use crate::statements::{LOST, set_cell, set_setting};
 use crate::steps::Step;
 use crate::waits::HOME_WAIT;
 
@@ -94,7 +94,7 @@ impl Operations {
         }
         self.reconcile(term, self.gather(term, BTreeSet::new()).await?)
             .await?;
-        self.report_of(term, cell, NEVER).await
+        self.cluster.registry().report_of(term, cell, NEVER).await
     }
 
     fn removable(&self, cell: CellId) -> Result<CellEntry, Failure> {
@@ -114,11 +114,9 @@ impl Operations {
         self.check_rejoined()?;
         let (cluster, own) = (&self.cluster, self.cluster.own());
         cluster.await_writes(term).await?;
-        let mut moves = moves_table::unfinished(&*cluster.voter).await?;
+        let mut moves = moves::unfinished(&*cluster.voter).await?;
         // The target of an open move needs nothing more from its source.
-        moves.retain(|row| {
-            own == cell || (row.cell == cell && row.state != moves_table::RowState::Open)
-        });
+        moves.retain(|row| own == cell || (row.cell == cell && row.state != moves::RowState::Open));
         let moving = some_of(moves.iter().map(|row| row.name.as_str()));
         let mut obstacles =
             Vec::from_iter(moving.map(|it| format!("cell {own} has yet to finish moving {it}")));

@@ -11,15 +11,15 @@ mod inquiries;
 mod older_voters;
 mod rounds;
 
+use futures_util::future::BoxFuture;
+use tidemark_catalogue::settings::{self, REPORTED, set_cell, set_setting};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
-use tidemark_protocol::{Epoch, Failure, LocalId, Position, Statement, Term};
+use tidemark_protocol::{Epoch, Failure, Position, Statement, Term};
 
 use crate::cluster::Cluster;
 use crate::evidence::Answers;
 use crate::failures::{not_serving, outdated, removed, replaced};
-use crate::statements::{FENCED, REPORTED, SET_SETTING, set_cell, set_setting, statement, text};
-use crate::voter::read_json;
 use crate::waits::{HOME_WAIT, repeat};
 
 /// The prefix of the setting that says how this cell found that its disks are old. The rest is the epoch in which it did.
@@ -35,9 +35,8 @@ pub fn note_seen(cell: CellId, catalogue: Position) -> Statement {
 impl Cluster {
     /// Returns the newest state of another cell's catalogue that this process has heard of, or that is on record.
     async fn newest_seen(&self, cell: CellId) -> Result<Option<Position>, Failure> {
-        let sql = "SELECT value FROM settings WHERE key = ?";
-        let recorded = statement(sql, [text(format!("{SEEN}{cell}"))]);
-        let mut all: Vec<Position> = read_json(&*self.voter, LocalId::CATALOGUE, recorded).await?;
+        let recorded = settings::read::<Position>(&*self.voter, format!("{SEEN}{cell}")).await?;
+        let mut all = Vec::from_iter(recorded);
         all.extend(self.seen.lock().get(&cell));
         Ok(all.into_iter().max_by_key(|it| (it.epoch, it.seq)))
     }
@@ -48,24 +47,24 @@ impl Cluster {
     }
 
     /// Reads from the catalogue whether this cell must not serve. A leader does so before it serves.
-    pub async fn read_replaced(&self) -> Result<(), Failure> {
-        let (own, epoch) = (self.own(), self.position()?.epoch);
-        if self.config.is_rehearsal {
-            return Ok(());
-        }
-        if self.directory.is_removed(own) {
-            self.check.fail(removed(own));
-        } else if self.later_epoch(own, epoch).await?.is_some() {
-            let sql = "SELECT json_quote(value) FROM settings WHERE key = ?";
-            let reason = statement(sql, [text(format!("{OUTDATED}{epoch}"))]);
-            let mut reason: Vec<String> =
-                read_json(&*self.voter, LocalId::CATALOGUE, reason).await?;
-            self.check.fail(match reason.pop() {
-                Some(reason) => outdated(own, &reason),
-                None => replaced(own),
-            });
-        }
-        Ok(())
+    pub fn read_replaced(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let (own, epoch) = (self.own(), self.position()?.epoch);
+            if self.config.is_rehearsal {
+                return Ok(());
+            }
+            if self.directory.is_removed(own) {
+                self.check.fail(removed(own));
+            } else if self.later_epoch(own, epoch).await?.is_some() {
+                let reason =
+                    settings::read_text(&*self.voter, format!("{OUTDATED}{epoch}")).await?;
+                self.check.fail(match reason {
+                    Some(reason) => outdated(own, &reason),
+                    None => replaced(own),
+                });
+            }
+            Ok(())
+        })
     }
 
     /// Reads that from the newest catalogue, and then waits for its next change.
@@ -154,8 +153,7 @@ impl Cluster {
 
     /// Returns the statement that records that this cell has a successor, which is in `epoch`.
     pub(crate) fn note_successor(&self, epoch: Epoch) -> Statement {
-        let key = text(format!("{REPORTED}{}", self.own()));
-        statement(SET_SETTING, [key, epoch.0.into()])
+        settings::set_value(format!("{REPORTED}{}", self.own()), epoch.0.into())
     }
 
     /// Returns the statements that record that this cell runs on old disks. They count until it is recovered.
@@ -184,12 +182,6 @@ impl Cluster {
         cell: CellId,
         epoch: Epoch,
     ) -> Result<Option<Epoch>, Failure> {
-        let [reported, fenced] = [REPORTED, FENCED].map(|kind| text(format!("{kind}{cell}")));
-        let sql =
-            "SELECT json(value) FROM settings WHERE key IN (?, ?) AND value > ? ORDER BY value";
-        let later = statement(sql, [reported, fenced, epoch.0.into()]);
-        Ok(read_json(&*self.voter, LocalId::CATALOGUE, later)
-            .await?
-            .pop())
+        settings::later_epoch(&*self.voter, cell, epoch).await
     }
 }

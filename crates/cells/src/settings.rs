@@ -9,9 +9,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidemark_catalogue::no_op;
+use tidemark_catalogue::registry::Sweep;
+use tidemark_catalogue::settings::{
+    self, REPORTED, REVOKED, remove_setting, set_cell, set_revoked,
+};
 use tidemark_directory::{ClusterSettings, SETTINGS_PATH};
 use tidemark_host::Deadline;
-use tidemark_protocol::catalogue::REVOKED;
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Epoch, Failure, Term};
@@ -21,10 +25,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::cluster::Cluster;
 use crate::failures::{refused, replaced, unavailable};
 use crate::questions::{Question, Report, Reported};
-use crate::registry::Sweep;
-use crate::statements::{
-    REPORTED, SET_SETTING, remove_setting, set_cell, set_revoked, statement, text,
-};
 use crate::waits::HOME_WAIT;
 
 /// How long a long poll waits for another version.
@@ -199,14 +199,14 @@ impl Cluster {
         Report { mut entry, revoked }: Report,
     ) -> Result<Reported, Failure> {
         let _changing = self.lock_cells(term).await?;
-        let reported = [text(format!("{REPORTED}{cell}")), epoch.0.into()];
+        let reported = settings::set_value(format!("{REPORTED}{cell}"), epoch.0.into());
         let replaced_in = self.later_epoch(cell, epoch).await?;
         if replaced_in.is_some() {
             return Ok(Reported { replaced_in });
         }
         entry.id = cell;
         entry.state = self.cells()?.all.get(&cell).unwrap_or(&entry).state;
-        let mut statements = vec![set_cell(&entry), statement(SET_SETTING, reported)];
+        let mut statements = vec![set_cell(&entry), reported];
         let catalogue = self.catalogue()?;
         let is_new = |token: &&RevokedToken| self.counts(token) && !catalogue.is_revoked(&token.id);
         statements.extend(revoked.iter().filter(is_new).map(set_revoked));
@@ -261,7 +261,6 @@ impl Cluster {
 
     /// Waits until the catalogue in memory has all writes that were begun.
     pub(crate) async fn await_writes(&self, term: Term) -> Result<(), Failure> {
-        self.write_catalogue(term, vec![statement("SELECT 1", [])])
-            .await
+        self.write_catalogue(term, vec![no_op()]).await
     }
 }

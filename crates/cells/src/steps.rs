@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidemark_catalogue::moves::recovery::{Neighbour, Stay};
 use tidemark_directory::ClusterSettings;
 use tidemark_protocol::placement::{CellEntry, CellId};
-use tidemark_protocol::{DatabaseId, Epoch, LocalId, Position, Region};
+use tidemark_protocol::{DatabaseId, Epoch, Region};
 
 pub(crate) const STEP_PATH: &str = "/tidemark/v1/cells/step";
 
@@ -92,38 +93,4 @@ pub(crate) enum Action {
     UndoMove,
     /// Deletes the copy as one that was given away. Its history stays.
     GiveUp(Neighbour),
-}
-
-/// The time that a database spent in one cell, under one local id.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Stay {
-    pub(crate) cell: CellId,
-    pub(crate) uuid: DatabaseId,
-    pub(crate) local: LocalId,
-    pub(crate) name: String,
-    /// It orders the stays of a database.
-    pub(crate) moves: u32,
-    pub(crate) content: Content,
-    pub(crate) from: Option<Neighbour>,
-    /// Without it, the cell owns the database or has deleted it.
-    pub(crate) to: Option<Neighbour>,
-    /// The state that the recovery brought back, while the cell waits to rejoin.
-    pub(crate) recovered_at: Option<Position>,
-}
-
-/// What the cell still has.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Content {
-    Held,
-    History,
-    Gone,
-}
-
-/// The stay at the other end of a move, and the state in which the database moved.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Neighbour {
-    pub(crate) cell: CellId,
-    pub(crate) local: LocalId,
-    pub(crate) at: Option<Position>,
 }

@@ -1,72 +1,23 @@
-//! The catalogue's table `untold`: what the home has yet to hear about this cell's databases.
-//!
-//! Triggers fill it in the transaction that makes the change, with at most one row for each database. The leader tells the
-//! home, and then deletes the rows. After a crash in between, the next leader tells them again.
+//! Sends the home the notices that wait in the catalogue's outbox ([`tidemark_catalogue::untold`]).
 
 use std::time::Duration;
 
 use fail::fail_point;
+use futures_util::future::BoxFuture;
+use tidemark_catalogue::registry::{GenerationRange, NameState, Notice, Sweep};
+use tidemark_catalogue::{answers, moves, untold};
 use tidemark_host::Deadline;
-use tidemark_protocol::{Failure, LocalId, RequestId, Statement, Term};
+use tidemark_protocol::{Failure, LocalId, Term};
 
-use crate::answers;
 use crate::cluster::Cluster;
 use crate::failures::{not_serving, unavailable};
-use crate::generations::GenerationRange;
 use crate::questions::Question;
-use crate::registry::{NameState, Notice, Sweep};
-use crate::statements::{integer, statement, text};
-use crate::voter::read_json;
 use crate::waits::HOME_WAIT;
 
-/// The most notices in one message.
-const BATCH: usize = 500;
 /// How long a committed change waits until the home has heard of it.
 const TOLD_WAIT: Duration = Duration::from_secs(3);
 /// The time for a sweep, which reads the whole registry.
 const SWEEP_WAIT: Duration = Duration::from_secs(30);
-const CHANGE: &str = "(SELECT value FROM settings WHERE key = 'changes')";
-/// The targets of older moves have long told the home.
-const GIVEN: &str = "SELECT json_array(uuid, number) FROM moves WHERE state = 'given' \
-                     ORDER BY rowid DESC LIMIT 10000";
-
-/// Returns the SQL that creates the table and its triggers.
-pub(crate) fn schema() -> String {
-    let trigger = |name: &str, event: &str, row: &str, pattern: &str, state: &str| {
-        let entry = entry_json(row);
-        format!(
-            "CREATE TRIGGER tell_{name} AFTER {event} ON databases WHEN {row}.name GLOB '{pattern}' BEGIN
-               DELETE FROM untold WHERE id = {row}.uuid;
-               INSERT INTO untold(id, state, entry) VALUES ({row}.uuid, '{state}', {entry});
-             END;"
-        )
-    };
-    [
-        "CREATE TABLE untold(number INTEGER PRIMARY KEY AUTOINCREMENT, id TEXT NOT NULL UNIQUE, \
-         state TEXT NOT NULL, entry TEXT NOT NULL, deleted_by TEXT) STRICT;",
-        &trigger("made", "INSERT", "new", "[^!/]*", "named"),
-        &trigger("edited", "UPDATE", "new", "[^!/]*", "named"),
-        &trigger("deleted", "DELETE", "old", "[^!/]*", "deleted"),
-        &trigger("withdrawn", "DELETE", "old", "/*", "withdrawn"),
-    ]
-    .concat()
-}
-
-/// Returns the SQL for a row of `databases` as the JSON of a `CatalogueEntry`.
-fn entry_json(row: &str) -> String {
-    format!(
-        "json_object('id', {row}.uuid, 'uuid', coalesce({row}.public_uuid, {row}.uuid), 'moves', {row}.moves, \
-         'name', {row}.name, 'created_at', {row}.created_at, 'primary_location_hint', {row}.primary_location_hint, \
-         'jurisdiction', {row}.jurisdiction, 'replicated', json(iif({row}.replicated, 'true', 'false')))"
-    )
-}
-
-/// Returns the statement that adds the request to the notice of a deletion. It runs after the deletion. Cells that run 0.2.0
-/// have no table `answers`, and recognize a retry by this.
-pub fn note_deleted_by(database: LocalId, request: RequestId) -> Statement {
-    let sql = "UPDATE untold SET deleted_by = ? WHERE id = ?";
-    statement(sql, [text(request), text(database)])
-}
 
 impl Cluster {
     /// Whether the leader's last try to tell the home has failed.
@@ -75,13 +26,15 @@ impl Cluster {
     }
 
     /// Waits until the home has heard of all changes so far, unless it is away. It then hears of them later.
-    pub async fn let_home_hear(&self) {
-        if self.uses_registry()
-            && !self.home_is_away()
-            && let Err(error) = self.wait_told(Deadline::after(TOLD_WAIT)).await
-        {
-            tracing::debug!(%error, "the home hears of a change later");
-        }
+    pub fn let_home_hear(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.uses_registry()
+                && !self.home_is_away()
+                && let Err(error) = self.wait_told(Deadline::after(TOLD_WAIT)).await
+            {
+                tracing::debug!(%error, "the home hears of a change later");
+            }
+        })
     }
 
     /// Waits until the home has heard of all changes so far.
@@ -99,14 +52,14 @@ impl Cluster {
     pub(crate) async fn keep_told(&self, term: Term) -> Result<(), Failure> {
         let change = self.change()?;
         let told = self.tell_batch(term).await;
-        let is_all = matches!(told, Ok((count, _)) if count < BATCH);
+        let is_all = matches!(told, Ok((count, _)) if count < untold::BATCH);
         self.progress.send_modify(|progress| {
             progress.failure = told.clone().err();
             progress.told = is_all.then_some(change).or(progress.told);
         });
         if let (1.., last) = told? {
             fail_point!("cells::after_tell");
-            let delete = statement("DELETE FROM untold WHERE number <= ?", [integer(last)]);
+            let delete = untold::delete_up_to(last);
             self.write_catalogue(term, vec![delete]).await?;
         }
         self.wait_for_change(change + u64::from(is_all)).await
@@ -114,13 +67,8 @@ impl Cluster {
 
     /// Returns how many rows it told, and the number of the last.
     async fn tell_batch(&self, term: Term) -> Result<(usize, u64), Failure> {
-        let sql = format!(
-            "SELECT json_array(number, json_object('entry', json(entry), 'state', state, 'change', {CHANGE}, \
-             'deleted_by', deleted_by)) FROM untold ORDER BY number LIMIT {BATCH}"
-        );
-        let rows = read_json(&*self.voter, LocalId::CATALOGUE, statement(&sql, []));
-        let (numbers, notices): (Vec<u64>, Vec<Notice>) =
-            Vec::<(u64, Notice)>::into_iter(rows.await?).unzip();
+        let rows = untold::next_batch(&*self.voter).await?;
+        let (numbers, notices): (Vec<u64>, Vec<Notice>) = rows.into_iter().unzip();
         let Some(last) = numbers.last() else {
             return Ok((0, 0));
         };
@@ -180,15 +128,9 @@ impl Cluster {
 
     /// Tells the home of every visible database, in batches. Changes in the meantime go through `untold`.
     pub(crate) async fn tell_all(&self, term: Term) -> Result<(), Failure> {
-        let entry = entry_json("databases");
-        let sql = format!(
-            "SELECT json_object('entry', {entry}, 'state', 'named', 'change', {CHANGE}) FROM databases \
-             WHERE uuid > ? AND name GLOB '[^!/]*' ORDER BY uuid LIMIT {BATCH}"
-        );
         let mut after = LocalId::CATALOGUE;
         loop {
-            let page = statement(&sql, [text(after)]);
-            let notices: Vec<Notice> = read_json(&*self.voter, LocalId::CATALOGUE, page).await?;
+            let notices = untold::notices_after(&*self.voter, after).await?;
             let Some(last) = notices.last() else {
                 return Ok(());
             };
@@ -207,7 +149,7 @@ impl Cluster {
         self.tell_all(term).await?;
         let mut deletions = self.cell.deletions().await?;
         deletions.retain(|deletion| deletion.entry.is_visible());
-        for batch in deletions.chunks(BATCH) {
+        for batch in deletions.chunks(untold::BATCH) {
             let notices = batch.iter().map(|deletion| Notice {
                 entry: deletion.entry.clone(),
                 state: NameState::Deleted,
@@ -217,8 +159,7 @@ impl Cluster {
             });
             self.tell(term, notices.collect()).await?;
         }
-        let given = read_json(&*self.voter, LocalId::CATALOGUE, statement(GIVEN, []));
-        except.append(&mut given.await?);
+        except.extend(moves::recently_given(&*self.voter).await?);
         let sweep = Question::Sweep(Sweep { change, except });
         self.ask_home(term, sweep, Deadline::after(SWEEP_WAIT))
             .await

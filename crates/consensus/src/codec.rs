@@ -183,7 +183,7 @@ impl Encode for StoredPayload {
             }
             EntryPayload::Normal(proposal) => {
                 let (head, rest) = proposal.pieces();
-                put_payload(&mut w, proposal.kind(), [&head, rest])
+                put_payload(&mut w, proposal.kind(), [&head, &rest])
             }
         }
     }

@@ -33,7 +33,24 @@ use crate::{Disk, Fence, Leadership, Transport, WaitError};
 #[derive(Clone, derive_more::Debug)]
 #[debug("Consensus {{ leadership: {:?}, .. }}", &*inner.leadership.borrow())]
 pub struct Consensus {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: SharedInner,
+}
+
+/// An [`Inner`] behind a trait object.
+///
+/// To prove that a future is `Send`, the compiler visits every type that the future can reach. Without the trait object, it visits
+/// all of openraft's types again for each async function of a voter.
+#[derive(Clone)]
+pub(crate) struct SharedInner(pub(crate) Arc<DynInner>);
+
+pub(crate) type DynInner = dyn std::borrow::Borrow<Inner> + Send + Sync;
+
+impl std::ops::Deref for SharedInner {
+    type Target = Inner;
+
+    fn deref(&self) -> &Inner {
+        (*self.0).borrow()
+    }
 }
 
 pub(crate) struct Inner {

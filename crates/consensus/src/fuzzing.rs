@@ -253,7 +253,7 @@ fn payloads() -> Vec<CellPayload> {
         &Command::Transaction(transaction()),
         9,
         0,
-        Bytes::from_static(b"piece"),
+        Bytes::from_static(b"piece").into(),
     );
     payloads.push(EntryPayload::Normal(Proposal::Interleaved(interleave)));
     payloads

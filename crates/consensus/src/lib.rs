@@ -54,7 +54,7 @@ mod entry;
 mod error;
 mod failure;
 mod fence;
-#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
 pub mod fuzzing;
 mod leadership;
 mod lifecycle;
@@ -70,7 +70,7 @@ mod rpc;
 mod runtime;
 mod sabotage;
 mod state_machine;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod testing;
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::consensus::Inner;
+use crate::consensus::{Inner, SharedInner};
 use crate::disk_space::SpaceGuard;
 use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
@@ -130,7 +130,7 @@ impl Consensus {
         });
         let server = raft.server_metrics();
         let consensus = Self {
-            inner: Arc::new(Inner {
+            inner: SharedInner(Arc::new(Inner {
                 node: config.node,
                 incarnation: config.incarnation,
                 raft,
@@ -163,10 +163,10 @@ impl Consensus {
                 receiver: SnapshotReceiver::default(),
                 stopping,
                 tasks,
-            }),
+            })),
         };
         let Inner { failure, tasks, .. } = &*consensus.inner;
-        let finisher = finish_changes(Arc::downgrade(&consensus.inner), server);
+        let finisher = finish_changes(Arc::downgrade(&consensus.inner.0), server);
         failure.spawn(tasks, "finish changes of members", finisher);
         if let Err(error) = consensus.inner.check_membership(&config).await {
             consensus.stop().await;

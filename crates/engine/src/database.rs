@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use tidemark_host::DiskPath;
-use tidemark_host::budget::{Budget, Holder};
+use tidemark_host::budget::Budget;
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
@@ -63,7 +63,7 @@ impl Database {
                 readers: Readers::default(),
                 read_queue: ReadQueue::new(
                     options.readers_max,
-                    Turns::new(options.budget.sql_turns.clone(), Holder::REQUEST.of(id)),
+                    Turns::new(options.budget.sql_turns.clone()),
                 ),
                 verifying: AtomicBool::new(false),
                 shared,

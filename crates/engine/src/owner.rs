@@ -135,13 +135,10 @@ impl Owner {
         let options = &shared.options;
         let main = files::main_path(&shared.path);
         let is_internal = shared.id.is_internal();
-        let turns = Turns::new(
-            options.budget.sql_turns.clone(),
-            Holder::REQUEST.of(shared.id),
-        );
+        let turns = Turns::new(options.budget.sql_turns.clone());
         let turns = (!is_internal).then_some(turns);
         let memory = options.budget.transaction_bytes.clone();
-        let memory = Reservation::empty(memory, Holder::REQUEST.of(shared.id));
+        let memory = Reservation::empty(memory, Holder::of(shared.id));
         let wal = Overlay::new(shared.path.clone(), TRANSACTION_BYTES_MAX, memory);
         let wal = Arc::new(Mutex::new(wal));
         let failed = |doing, message: String, code: Code| match code.primary() {
@@ -207,7 +204,7 @@ impl Owner {
         let pool = options.budget.open_database_bytes.clone();
         let mut owner = Self {
             sql: OwnerConnection::default(),
-            memory: Reservation::empty(pool, Holder::REQUEST.of(shared.id)),
+            memory: Reservation::empty(pool, Holder::of(shared.id)),
             wal,
             journal,
             hash_file,

@@ -5,42 +5,70 @@
 //! either way, and an unusual spelling, such as an encoded name, goes through the router.
 
 use std::convert::Infallible;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::http::{HeaderValue, StatusCode};
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use http_body::Body as HttpBody;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::headers::CLOCK;
 use tower::Service as _;
 
-use crate::apps;
-use crate::d1::query;
+use crate::config::GatewayConfig;
 use crate::gateway::Gateway;
-use crate::hrana;
 use crate::http::compression::Compressor;
 use crate::http::cors::{self, Origin};
 use crate::http::sockets::Sockets;
 use crate::usage::UsageCounter;
-use crate::watch::get;
+
+/// A set of routes with its own state, such as D1's REST API.
+pub trait Api: Send + Sync {
+    /// Returns all routes of the API, without a fallback.
+    fn router(self: Arc<Self>) -> Router;
+
+    /// Answers a query without the router. Any other request is handed back.
+    fn answer_directly(&self, request: Request) -> DirectAnswer<'_>;
+
+    /// Lets the API rewrite a refusal that the gateway made before routing, so that the client tries again. Returns whether the
+    /// response was changed.
+    fn invite_retry(&self, _request: &HeaderMap, _response: &mut Response) -> bool {
+        false
+    }
+}
+
+/// The future of a query's response, or the request if the API does not take it.
+pub type DirectAnswer<'a> = ControlFlow<BoxFuture<'a, Response>, Request>;
+
+/// Creates the state of an API.
+pub type StartApi = fn(&Arc<Gateway>, &GatewayConfig) -> Arc<dyn Api>;
 
 /// The routes of a node, as [`crate::serve()`] takes them.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Dispatch {{ .. }}")]
 pub struct Dispatch {
     gateway: Arc<Gateway>,
+    apis: Arc<[Arc<dyn Api>]>,
     router: Router,
     origins: Arc<[Origin]>,
 }
 
 impl Dispatch {
-    pub(crate) fn new(gateway: Arc<Gateway>, router: Router, origins: Arc<[Origin]>) -> Self {
+    pub(crate) fn new(
+        gateway: Arc<Gateway>,
+        apis: Arc<[Arc<dyn Api>]>,
+        router: Router,
+        origins: Arc<[Origin]>,
+    ) -> Self {
         Self {
             gateway,
+            apis,
             router,
             origins,
         }
@@ -69,34 +97,33 @@ impl Dispatch {
         &self.gateway.compressor
     }
 
+    pub(crate) fn invite_retry(&self, request: &HeaderMap, response: &mut Response) -> bool {
+        self.apis
+            .iter()
+            .any(|api| api.invite_retry(request, response))
+    }
+
+    fn find_handler(&self, mut request: Request) -> BoxFuture<'_, Response> {
+        let (path, headers) = (request.uri().path(), request.headers());
+        if cors::allow(&self.origins, headers) || cors::allow_for_app(path, headers) {
+            let answer = cors::answer(self.router.clone(), trim_slashes(request));
+            return Box::pin(answer.map(|Ok(response)| response));
+        }
+        for api in &*self.apis {
+            request = match api.answer_directly(request) {
+                ControlFlow::Break(answer) => return answer,
+                ControlFlow::Continue(request) => request,
+            };
+        }
+        let answer = self.router.clone().call(trim_slashes(request));
+        Box::pin(answer.map(|Ok(response)| response))
+    }
+
     pub(crate) async fn answer<B>(&self, request: Request<B>) -> Result<Response, Infallible>
     where
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
-        let (method, path) = (request.method(), request.uri().path());
-        let mut response = if cors::allow(&self.origins, request.headers())
-            || apps::allows_page(path, request.headers())
-        {
-            let request = trim_slashes(request).map(Body::new);
-            Box::pin(cors::answer(self.router.clone(), request)).await
-        } else if let Some(query) = query::match_path(method, path) {
-            Ok(Box::pin(query::run(&self.gateway, query, request.map(Body::new))).await)
-        } else if let Some(named) = hrana::match_path(method, path) {
-            let state = State(Arc::clone(&self.gateway));
-            Ok(Box::pin(hrana::pipeline(state, named, request.map(Body::new))).await)
-        } else if let Some(database) = get::match_path(method, path) {
-            let (head, _) = request.into_parts();
-            Ok(Box::pin(get::run(&self.gateway, Ok(database), head)).await)
-        } else if let Some(names) = apps::call::match_path(method, path) {
-            Ok(Box::pin(apps::call::run(
-                &self.gateway,
-                Ok(names),
-                request.map(Body::new),
-            ))
-            .await)
-        } else {
-            self.router.clone().call(trim_slashes(request)).await
-        }?;
+        let mut response = self.find_handler(request.map(Body::new)).await;
         if response.status() == StatusCode::FAILED_DEPENDENCY {
             // Without this, every retry of a client whose clock is behind would seem too old.
             let now = HeaderValue::from(self.gateway.environment.clock.unix_ms());

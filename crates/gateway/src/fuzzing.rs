@@ -1,4 +1,4 @@
-//! Gives fuzz targets access to this crate's private decoders (feature `fuzzing`).
+//! Gives fuzz targets access to this crate's private decoders.
 //!
 //! Each function takes what a client may send, and parses or refuses it. A panic is a finding.
 
@@ -6,8 +6,6 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use tidemark_protocol::headers;
 use tidemark_protocol::value::without_params;
 
-use crate::d1::{analytics, transfer};
-use crate::hrana::wire::{Message, Pipeline};
 use crate::http::options::RequestOptions;
 use crate::statistics;
 
@@ -34,31 +32,6 @@ pub fn request_options<'v>(values: impl IntoIterator<Item = &'v [u8]>) {
     if let Ok(options) = RequestOptions::read(&map) {
         let _ = options.remaining();
     }
-}
-
-/// Reads the body of a GraphQL query.
-pub fn question(body: &[u8]) {
-    analytics::fuzz(body);
-}
-
-/// Reads a message of a WebSocket and the body of a pipeline.
-pub fn hrana(bytes: &[u8]) {
-    let _ = serde_json::from_slice::<Message>(bytes);
-    if let Ok(pipeline) = serde_json::from_slice::<Pipeline>(bytes) {
-        // A node writes a WebSocket's request anew when it forwards it.
-        let again = serde_json::from_value(serde_json::json!(pipeline));
-        assert_eq!(again.ok(), Some(pipeline));
-    }
-}
-
-/// Reads the parameters and messages of `changes` and `live`.
-pub fn streams(bytes: &[u8]) {
-    crate::watch::fuzz(bytes);
-}
-
-/// Reads the bodies of `import` and `export`.
-pub fn transfers(body: &[u8]) {
-    transfer::fuzz(body);
 }
 
 /// Returns a client's SQL as the statistics show it, without its literals.

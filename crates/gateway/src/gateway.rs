@@ -17,8 +17,6 @@ use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
 use tidemark_host::{Environment, Meter, panic_text};
 use tidemark_net::ClusterSecret;
-use tidemark_protocol::changes::ChangeSource;
-use tidemark_protocol::live::QuerySource;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, Health, Names, Node, NodeId, Region, Regions, Retry, headers,
@@ -30,11 +28,7 @@ use tidemark_router::{Access, DatabaseRoute};
 use tracing::{Instrument, error, warn};
 
 use crate::access::audit::{Audit, Principal};
-
-use crate::access::{Authenticator, Caller, Guard, Permissions, SigningKey, TokenPermit};
-use crate::admin::map::CellMaps;
-use crate::apps::AppState;
-use crate::bookmark_cache::BookmarkCache;
+use crate::access::{Authenticator, Caller, Guard, Permissions, TokenPermit};
 use crate::config::GatewayConfig;
 use crate::http::admission::{Admission, HeldBody};
 use crate::http::compression::Compressor;
@@ -46,10 +40,8 @@ use crate::http::sockets::Sockets;
 use crate::metrics::{Metrics, Route};
 use crate::statistics::Statistics;
 use crate::templates::on_first_use;
-use crate::transfer::Transfers;
+use crate::transfer::TransferResources;
 use crate::usage::UsageCounter;
-use crate::watch::backlog::Backlog;
-use crate::watch::tokens::Tokens;
 
 const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
 
@@ -57,7 +49,7 @@ const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
 pub(crate) type Shared = State<Arc<Gateway>>;
 
 /// What a request is answered with: a response, or a message on a WebSocket.
-pub(crate) trait Answer {
+pub trait Answer {
     /// Adds the name of this node where there is a place for it. Returns the status for metrics and traces.
     fn finish(&mut self, served_by: &HeaderValue) -> StatusCode;
 
@@ -78,38 +70,28 @@ impl Answer for Response {
 }
 
 /// The state that all handlers of one node share.
-pub(crate) struct Gateway {
-    pub(crate) guard: Guard,
-    pub(crate) names: Arc<dyn Names>,
-    pub(crate) health: Arc<dyn Health>,
-    pub(crate) admission: Admission,
-    pub(crate) sockets: Sockets,
-    pub(crate) subscribed: Tokens,
-    pub(crate) backlog: Backlog,
-    pub(crate) changes: Option<Arc<dyn ChangeSource>>,
-    pub(crate) queries: Option<Arc<dyn QuerySource>>,
-    pub(crate) apps: AppState,
+pub struct Gateway {
+    pub guard: Guard,
+    pub names: Arc<dyn Names>,
+    pub health: Arc<dyn Health>,
+    pub admission: Admission,
+    pub sockets: Sockets,
     pub(crate) compressor: Compressor,
-    pub(crate) forwarder: Forwarder,
-    pub(crate) directory: Arc<Directory>,
-    pub(crate) maps: CellMaps,
-    pub(crate) node: NodeId,
-    pub(crate) region: Region,
-    pub(crate) regions: Regions,
-    pub(crate) environment: Environment,
-    pub(crate) metrics: Metrics,
+    pub forwarder: Forwarder,
+    pub directory: Arc<Directory>,
+    pub node: NodeId,
+    pub region: Region,
+    pub regions: Regions,
+    pub environment: Environment,
+    pub metrics: Metrics,
     /// All metrics of the process, for `/metrics`.
     pub(crate) registry: Registry,
-    pub(crate) statistics: Statistics,
+    pub statistics: Statistics,
     /// Measures the requests of each database. The budget has the meter for their statements.
-    pub(crate) request_load: Meter<DatabaseId>,
-    pub(crate) transfers: Arc<Transfers>,
-    pub(crate) bookmarks: BookmarkCache,
-    pub(crate) authenticator: Authenticator,
-    pub(crate) signing_key: Option<Arc<SigningKey>>,
+    pub request_load: Meter<DatabaseId>,
+    pub transfer_resources: Arc<TransferResources>,
+    pub authenticator: Authenticator,
     served_by: HeaderValue,
-    /// The base URL that this node advertises, if it has one.
-    pub(crate) url: Option<String>,
 }
 
 impl Gateway {
@@ -138,16 +120,11 @@ impl Gateway {
             .expect("regions and identifiers are plain ASCII");
         let sockets = Sockets::new(Arc::clone(&budget), &mut registry);
         Self {
-            apps: AppState::start(config.apps, &environment, &sockets.closing),
             guard: Guard::new(Arc::clone(&node), &limits, audit, usage),
             names: node.clone(),
             health: node.clone(),
             admission: Admission::new(limits, &environment),
-            subscribed: Tokens::default(),
-            backlog: Backlog::new(budget.backlog_bytes.clone()),
             sockets,
-            changes: config.changes,
-            queries: config.queries,
             compressor: Compressor::new(
                 Arc::clone(&environment.threads),
                 budget.answer_encoders.clone(),
@@ -161,26 +138,22 @@ impl Gateway {
                 metrics.forwarded.clone(),
             ),
             directory,
-            maps: CellMaps::default(),
             node: identity.node,
             region: identity.region,
             regions: config.regions,
             authenticator: Authenticator::new(config.keyring, &config.urls),
-            signing_key: config.signing_key,
             served_by,
-            url: config.urls.into_iter().next(),
             environment,
             metrics,
             registry,
             statistics: Statistics::new(budget.statistics_bytes.clone()),
             request_load: Meter::default(),
-            transfers: Transfers::new(config.spool, budget),
-            bookmarks: BookmarkCache::default(),
+            transfer_resources: TransferResources::new(config.spool, budget),
         }
     }
 
     /// Returns the route to a database, by the name or UUID in a request, or else to the leader of this node's cell.
-    pub(crate) fn route<'r>(
+    pub fn route<'r>(
         &'r self,
         caller: &'r Caller<'r>,
         database: Option<&'r str>,
@@ -194,16 +167,12 @@ impl Gateway {
     }
 
     /// Returns the route to the leader of a cell.
-    pub(crate) fn route_to<'r>(
-        &'r self,
-        caller: &'r Caller<'r>,
-        cell: CellId,
-    ) -> DatabaseRoute<'r> {
+    pub fn route_to<'r>(&'r self, caller: &'r Caller<'r>, cell: CellId) -> DatabaseRoute<'r> {
         self.route(caller, None).in_cell(cell)
     }
 
     /// Words the failure of an import, an export or a dump whose database has left this node meanwhile.
-    pub(crate) fn explain_move(&self, database: DatabaseId, mut failure: Failure) -> Failure {
+    pub fn explain_move(&self, database: DatabaseId, mut failure: Failure) -> Failure {
         let has_left = failure.kind == FailureKind::NoDatabase
             || (failure.kind == FailureKind::Unavailable && self.names.name(database).is_none());
         if has_left && self.directory.has_cells() {
@@ -215,7 +184,7 @@ impl Gateway {
     }
 
     /// Reads a whole body, within the limits and the request's deadline.
-    pub(crate) fn read_body(
+    pub fn read_body(
         &self,
         head: &Parts,
         body: Body,
@@ -225,19 +194,14 @@ impl Gateway {
     }
 
     /// Counts a query that this node has answered.
-    pub(crate) fn count_query(
-        &self,
-        database: DatabaseId,
-        query: &Arc<str>,
-        answer: &node::Answer,
-    ) {
+    pub fn count_query(&self, database: DatabaseId, query: &Arc<str>, answer: &node::Answer) {
         let (bytes, now_ms) = (answer.results.len(), self.environment.clock.unix_ms());
         self.statistics
             .count(database, query, &answer.tally, bytes, now_ms);
     }
 
     /// Returns the caller of a request, by the token in its head.
-    pub(crate) fn caller(&self, route: Route, head: &Parts) -> Caller<'_> {
+    pub fn caller(&self, route: Route, head: &Parts) -> Caller<'_> {
         let now = self.environment.clock.unix_ms();
         let is_revoked = |token: &str| self.names.is_revoked(token);
         let (who, permissions) = self.authenticator.check(head, now, is_revoked);
@@ -247,13 +211,13 @@ impl Gateway {
     }
 
     /// Returns the region of the node that has forwarded a request. A client cannot claim one.
-    pub(crate) fn entry_region(&self, head: &Parts) -> Option<Region> {
+    pub fn entry_region(&self, head: &Parts) -> Option<Region> {
         let given = header::text(&head.headers, header::ENTRY_REGION)?;
         self.directory.secret().verify(given)?.parse().ok()
     }
 
     /// Returns the caller of a request that carries an upload or download link instead of a token.
-    pub(crate) fn link_caller(&self, route: Route) -> Caller<'_> {
+    pub fn link_caller(&self, route: Route) -> Caller<'_> {
         self.guard
             .caller(route, Principal::Link, Ok(Permissions::All))
     }
@@ -262,7 +226,7 @@ impl Gateway {
     ///
     /// Trap: the futures of handlers are large, and an `async fn` that takes one holds it twice. So `work` is boxed
     /// here, before anything is awaited.
-    pub(crate) fn answer(
+    pub fn answer(
         &self,
         caller: &Caller<'_>,
         head: &Parts,
@@ -272,7 +236,7 @@ impl Gateway {
     }
 
     /// Like [`Self::answer`], but `refuse` turns a failure into the answer.
-    pub(crate) fn answer_as<A: Answer>(
+    pub fn answer_as<A: Answer>(
         &self,
         refuse: fn(&Failure) -> A,
         caller: &Caller<'_>,
@@ -348,7 +312,7 @@ impl Gateway {
     }
 
     /// Adds the name of this node to a response, unless another node made it.
-    pub(crate) fn signed(&self, mut response: Response) -> Response {
+    pub fn signed(&self, mut response: Response) -> Response {
         response.finish(&self.served_by);
         response
     }

@@ -1,5 +1,4 @@
-//! The HTTP API of a Tidemark node: D1's REST API, libSQL's Hrana and Tidemark's additions, over any
-//! [`tidemark_protocol::Node`].
+//! What the HTTP APIs of a node share: connections, tokens, admission and metrics, over any [`tidemark_protocol::Node`].
 //!
 //! A query takes these steps:
 //!
@@ -10,8 +9,11 @@
 //! 4. [`tidemark_router`] runs them at this node, or forwards the request unchanged to the leader of the database's cell.
 //! 5. `http::envelope` wraps the node's bytes in D1's envelope. A Worker's binding gets them bare.
 //!
-//! The handlers are in `d1`, `hrana`, `apps` and `admin`. They use `gateway`, which holds the forwarder, `transfer` and `access`, and those
-//! use `http`. No import points the other way.
+//! The handlers are in the crates `tidemark-d1`, `tidemark-hrana` and `tidemark-live`. Each implements [`Api`], and [`router`] joins
+//! them. This crate itself serves only the health checks, the metrics, the console and the OpenAPI description.
+//!
+//! An `async fn` is compiled again in each crate that awaits it. So the large ones here return a boxed future, unless every query
+//! would pay for the box.
 //!
 //! Invariants:
 //! - Every answer of this crate under `/client/` and `/tidemark/v1/` is an envelope, whatever went wrong, and so is the answer
@@ -25,40 +27,45 @@
 //!   request, and the poll of a job that stayed behind.
 //! - The same code serves voters and replicas.
 
-mod access;
-mod admin;
-mod apps;
-mod bookmark_cache;
+#![allow(
+    missing_debug_implementations,
+    reason = "most types here hold a client's token or request, which must not reach a log"
+)]
+#![allow(
+    rustdoc::private_intra_doc_links,
+    reason = "the documentation is for those who read the source"
+)]
+
+pub mod access;
 mod config;
-mod d1;
-mod database_call;
+pub mod console;
 mod dispatch;
-#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
-mod hrana;
-mod http;
+pub mod http;
 mod limits;
-mod metrics;
-mod platform;
-mod router;
+pub mod metrics;
+mod monitoring;
+mod openapi;
+pub mod placement;
+pub mod routing;
 mod serve;
-mod sql_request;
-mod statistics;
-
-mod templates;
-mod transfer;
-mod usage;
-mod watch;
+pub mod sql_request;
+pub mod statistics;
+pub mod templates;
+pub mod transfer;
+pub mod usage;
 
 pub use access::{
     AuditEntry, AuditTrail, Claims, KeyError, Keyring, QueryClaim, SigningKey, TokenKeys,
 };
-pub use admin::openapi::DESCRIPTION;
 pub use config::{GatewayConfig, Identity};
-pub use dispatch::Dispatch;
+pub use dispatch::{Api, DirectAnswer, Dispatch, StartApi};
+pub use gateway::{Answer, Gateway};
 pub use http::cors::Origin;
 pub use limits::Limits;
-pub use router::{router, routes};
+pub use openapi::DESCRIPTION;
+pub use routing::{router, routes};
 pub use serve::{ServeConfig, serve};
 pub use transfer::{Spool, SpoolConfig};

@@ -16,7 +16,7 @@ use self::durations::Durations;
 
 /// The kind of a request. It is the label `route`; a path as label would be unbounded.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Route {
+pub enum Route {
     Query,
     Raw,
     Binding,
@@ -74,7 +74,7 @@ impl Route {
         (Self::Other, "other"),
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
 }
@@ -96,16 +96,16 @@ const SUCCESSES: [u16; 2] = [200, 304];
 
 /// The metrics of the gateway. Clones share them.
 #[derive(Clone, Debug)]
-pub(crate) struct Metrics {
+pub struct Metrics {
     requests: Family<Served, Counter>,
     /// Caches the counters of `requests` with status 200 and 304. This array and the next are indexed as [`Route::ALL`], so a
     /// request needs neither a lookup nor a lock that all databases share.
     succeeded: Arc<[[OnceLock<Counter>; 2]; Route::ALL.len()]>,
     durations: [Durations; Route::ALL.len()],
     in_flight: Gauge,
-    pub(crate) forwarded: Counter,
-    pub(crate) relays: Gauge,
-    pub(crate) sources_lost: Counter,
+    pub forwarded: Counter,
+    pub relays: Gauge,
+    pub sources_lost: Counter,
 }
 
 impl Metrics {
@@ -141,7 +141,7 @@ impl Metrics {
     }
 
     /// Counts a request as in flight until the result is dropped.
-    pub(crate) fn begin(&self, route: Route) -> InFlight<'_> {
+    pub fn begin(&self, route: Route) -> InFlight<'_> {
         self.in_flight.inc();
         InFlight {
             metrics: self,
@@ -153,7 +153,7 @@ impl Metrics {
 }
 
 /// One request being worked on. Dropped without a status when its client goes away.
-pub(crate) struct InFlight<'m> {
+pub struct InFlight<'m> {
     metrics: &'m Metrics,
     route: Route,
     started: Instant,
@@ -161,12 +161,12 @@ pub(crate) struct InFlight<'m> {
 }
 
 impl InFlight<'_> {
-    pub(crate) fn elapsed(&self) -> Duration {
+    pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
     /// Records the status of the answer.
-    pub(crate) fn answered(mut self, status: u16) {
+    pub fn answered(mut self, status: u16) {
         self.status = status;
     }
 }

@@ -178,7 +178,7 @@ pub async fn serve<L: Listen>(
         let handle = budget
             .file_handles
             .connections
-            .reserve_anyway(Holder::REQUEST, 1);
+            .reserve_anyway(Holder::NODE, 1);
         connections.spawn(async move {
             let handshake = L::handshake(&mut stream);
             if let Some(Ok(())) = signals.closing.run_until_cancelled(handshake).await {
@@ -206,7 +206,7 @@ pub async fn serve<L: Listen>(
 }
 
 async fn accept<L: Listen>(listener: &L, budget: &Budget) -> io::Result<(L::Io, Permit)> {
-    let permit = budget.connections.reserve(Holder::REQUEST, 1).await;
+    let permit = budget.connections.reserve(1).await;
     budget.file_handles.room_to_accept().await;
     Ok((listener.accept().await?, permit))
 }
@@ -298,7 +298,9 @@ impl Service {
             let mut place = self.place.lock();
             (place.connection, place.socket) = (None, Some(permit.clone()));
         }
-        if grows_buffer && self.dispatch.budget().is_crowded() && !self.place.lock().has_served_node
+        if grows_buffer
+            && self.dispatch.budget().should_shrink_buffers()
+            && !self.place.lock().has_served_node
         {
             // Only closing the connection frees that buffer.
             response.headers_mut().entry(CONNECTION).or_insert(CLOSE);

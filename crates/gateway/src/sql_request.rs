@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use tidemark_protocol::d1::{BadQuery, QueryBounds};
 use tidemark_protocol::node::{Answer, Executed};
@@ -32,30 +33,30 @@ const PARSED_INLINE_BYTES_MAX: usize = 256 << 10;
 const EXAMINED_BYTES_MAX: usize = 16 << 10;
 
 /// Statements to run, and how to parse them.
-pub(crate) struct SqlRequest<'r> {
-    pub(crate) gateway: &'r Gateway,
-    pub(crate) caller: &'r Caller<'r>,
-    pub(crate) head: &'r Parts,
-    pub(crate) body: &'r Bytes,
-    pub(crate) database: &'r str,
-    pub(crate) effect: Effect,
-    pub(crate) shape: AnswerShape,
-    pub(crate) rules: Rules,
-    pub(crate) parse: Parser,
+pub struct SqlRequest<'r> {
+    pub gateway: &'r Gateway,
+    pub caller: &'r Caller<'r>,
+    pub head: &'r Parts,
+    pub body: &'r Bytes,
+    pub database: &'r str,
+    pub effect: Effect,
+    pub shape: AnswerShape,
+    pub rules: Rules,
+    pub parse: Parser,
 }
 
 /// Parses a body into statements.
-pub(crate) type Parser = fn(&[u8], ValueForm, &QueryBounds) -> Result<Vec<Statement>, BadQuery>;
+pub type Parser = fn(&[u8], ValueForm, &QueryBounds) -> Result<Vec<Statement>, BadQuery>;
 
 /// The outcome of a [`SqlRequest`] that did not fail.
-pub(crate) enum SqlOutcome {
+pub enum SqlOutcome {
     Here(DatabaseId, Answer),
     Forwarded(Response),
     /// An earlier try took effect, and asked for rows of another shape. This is the refusal, and that try's bookmark.
     WrongShape(Failure, Bookmark),
 }
 
-pub(crate) enum Probed {
+pub enum Probed {
     /// This node has a state that is fresh enough.
     Here(DatabaseId, Bookmark),
     Forwarded(Response),
@@ -63,7 +64,7 @@ pub(crate) enum Probed {
 
 impl SqlRequest<'_> {
     /// Runs the statements here or at the leader.
-    pub(crate) fn run(
+    pub fn run(
         &mut self,
         options: &RequestOptions,
     ) -> impl Future<Output = Result<SqlOutcome, Failure>> {
@@ -187,36 +188,38 @@ impl Routable for SqlRequest<'_> {
 
 /// Runs a trivial read to find out whether this node is fresh enough for a request, and forwards the request if it is not.
 /// `effect` is what the request itself does.
-pub(crate) async fn probe(
-    gateway: &Gateway,
-    caller: &Caller<'_>,
-    head: &Parts,
-    body: &Bytes,
-    database: &str,
+pub fn probe<'r>(
+    gateway: &'r Gateway,
+    caller: &'r Caller<'r>,
+    head: &'r Parts,
+    body: &'r Bytes,
+    database: &'r str,
     effect: Effect,
-    options: &RequestOptions,
-) -> Result<Probed, Failure> {
-    debug_assert_ne!(effect, Effect::MayWrite, "a probe would count as a query");
-    let mut request = SqlRequest {
-        gateway,
-        caller,
-        head,
-        body,
-        database,
-        effect,
-        shape: RowShape::Arrays.into(),
-        rules: Rules::Request,
-        parse: any_read,
-    };
-    match request.run(options).await? {
-        SqlOutcome::Here(database, answer) => Ok(Probed::Here(database, answer.bookmark)),
-        SqlOutcome::Forwarded(response) => Ok(Probed::Forwarded(response)),
-        SqlOutcome::WrongShape(failure, _) => Err(failure),
-    }
+    options: &'r RequestOptions,
+) -> BoxFuture<'r, Result<Probed, Failure>> {
+    Box::pin(async move {
+        debug_assert_ne!(effect, Effect::MayWrite, "a probe would count as a query");
+        let mut request = SqlRequest {
+            gateway,
+            caller,
+            head,
+            body,
+            database,
+            effect,
+            shape: RowShape::Arrays.into(),
+            rules: Rules::Request,
+            parse: any_read,
+        };
+        match request.run(options).await? {
+            SqlOutcome::Here(database, answer) => Ok(Probed::Here(database, answer.bookmark)),
+            SqlOutcome::Forwarded(response) => Ok(Probed::Forwarded(response)),
+            SqlOutcome::WrongShape(failure, _) => Err(failure),
+        }
+    })
 }
 
 /// Whether the results have rows of this shape, or no rows.
-pub(crate) fn has_shape(results: &[u8], rows: RowShape) -> bool {
+pub fn has_shape(results: &[u8], rows: RowShape) -> bool {
     match results.strip_prefix(br#"[{"results":"#) {
         Some([b'{', ..]) => rows == RowShape::Arrays,
         Some([b'[', ..]) => rows == RowShape::Objects,
@@ -226,7 +229,7 @@ pub(crate) fn has_shape(results: &[u8], rows: RowShape) -> bool {
 }
 
 /// Returns the failure for a request whose id belongs to an earlier request with another shape of rows.
-pub(crate) fn other_request() -> Failure {
+pub fn other_request() -> Failure {
     let text = format!(
         "Invalid header: {} => names an earlier request, which took effect and is not done again; it asked for \
          rows of another shape",

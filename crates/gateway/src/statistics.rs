@@ -24,10 +24,9 @@ use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::render::Tally;
 use tidemark_protocol::{DatabaseId, Statement};
 
-pub(crate) use self::text::is_cut;
-#[cfg(feature = "fuzzing")]
+pub use self::text::is_cut;
 pub(crate) use self::text::without_literals;
-pub(crate) use self::totals::{HourFigures, QueryFigures};
+pub use self::totals::{HourFigures, QueryFigures};
 
 const HOURS_MAX: u64 = 31 * 24;
 /// The distribution of durations is kept for this many hours.
@@ -44,18 +43,18 @@ const TEXTS_KNOWN_MAX: usize = 4096;
 
 /// Hours since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) struct Hour(pub(crate) u64);
+pub struct Hour(pub u64);
 
 impl Hour {
     /// Returns the hour that contains this moment.
-    pub(crate) fn of(unix_ms: u64) -> Self {
+    pub fn of(unix_ms: u64) -> Self {
         Self(unix_ms / 3_600_000)
     }
 }
 
 /// The query statistics of one node.
 #[derive(Debug)]
-pub(crate) struct Statistics {
+pub struct Statistics {
     /// Caches the text of each query by the hash of its original SQL.
     known: RwLock<HashMap<u64, Arc<str>, RandomState>>,
     counts: RwLock<Counts>,
@@ -81,10 +80,10 @@ struct HourOfDatabase {
 
 /// A query of a database, over several hours.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Query {
-    pub(crate) text: Arc<str>,
-    pub(crate) database: DatabaseId,
-    pub(crate) figures: QueryFigures,
+pub struct Query {
+    pub text: Arc<str>,
+    pub database: DatabaseId,
+    pub figures: QueryFigures,
 }
 
 impl Statistics {
@@ -98,7 +97,7 @@ impl Statistics {
     }
 
     /// Returns the query text of these statements. Call it before they run, because the node consumes them.
-    pub(crate) fn identify(&self, statements: &[Statement]) -> Arc<str> {
+    pub fn identify(&self, statements: &[Statement]) -> Arc<str> {
         let known = self.known.read();
         let hash = hash(statements, known.hasher());
         if let Some(query) = known.get(&hash) {
@@ -115,7 +114,7 @@ impl Statistics {
     }
 
     /// Counts a request that ran in the hour of this moment.
-    pub(crate) fn count(
+    pub fn count(
         &self,
         database: DatabaseId,
         query: &Arc<str>,
@@ -140,7 +139,7 @@ impl Statistics {
                 Mutex::new(HourOfDatabase {
                     total: HourFigures::default(),
                     queries: HashMap::default(),
-                    bytes: self.pool.reserve_anyway(Holder::BACKGROUND, HOUR_BYTES),
+                    bytes: self.pool.reserve_anyway(Holder::NODE, HOUR_BYTES),
                 })
             });
             let of_hour = &counts.hours[&(hour, database)];
@@ -156,7 +155,7 @@ impl Statistics {
     }
 
     /// The totals of each of these hours, of one database or of each.
-    pub(crate) fn hours(
+    pub fn hours(
         &self,
         hours: RangeInclusive<Hour>,
         database: Option<DatabaseId>,
@@ -169,11 +168,7 @@ impl Statistics {
     }
 
     /// The queries of these hours, of one database or of each, in no order.
-    pub(crate) fn queries(
-        &self,
-        hours: RangeInclusive<Hour>,
-        database: Option<DatabaseId>,
-    ) -> Vec<Query> {
+    pub fn queries(&self, hours: RangeInclusive<Hour>, database: Option<DatabaseId>) -> Vec<Query> {
         let counts = self.counts.read();
         let mut sums: HashMap<(DatabaseId, Arc<str>), QueryFigures> = HashMap::new();
         for (_, database, of_hour) in counts.within(hours, database) {
@@ -280,7 +275,7 @@ fn hash(statements: &[Statement], state: &RandomState) -> u64 {
 }
 
 /// Milliseconds with their fraction, as D1 gives durations.
-pub(crate) fn milliseconds(duration: Duration) -> f64 {
+pub fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 

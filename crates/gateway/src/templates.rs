@@ -14,7 +14,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde_json::json;
-use tidemark_protocol::d1::{CreateBody, check_name, malformed};
+use tidemark_protocol::d1::{check_name, malformed};
 use tidemark_protocol::node::DatabaseInfo;
 use tidemark_protocol::template::{FromTemplate, no_template};
 use tidemark_protocol::{CellId, Failure, FailureKind, Operation};
@@ -23,111 +23,79 @@ use tidemark_router::forwarder::{Effect, is_outage};
 use tokio::time::sleep;
 
 use crate::access::Caller;
-use crate::d1::databases::{check_own_cell, choose_cell, described, is_placed};
-use crate::d1::once::{Asked, once};
-use crate::gateway::{Gateway, Shared};
+use crate::gateway::Gateway;
 use crate::http::envelope;
 use crate::http::header::FORWARDED_BY;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{self, APPS, NamePath, OWN};
+use crate::http::paths::{self, APPS, OWN};
+use crate::http::peer_failure::refusal;
 use crate::metrics::Route;
-use crate::watch::relay::refusal;
+use crate::placement::{choose_cell, is_placed};
 
 /// The time between two tries of a first use, as during an election.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Creates a database from the template that the body names.
-pub(crate) async fn create(gateway: Shared, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Create, &head);
-    let work = async {
-        let options = RequestOptions::read_open_ended(&head.headers)?;
-        let body = gateway.read_body(&head, body, &options).await?;
-        let asked = CreateBody::parse(&body.bytes)?;
-        let (gateway, wanted) = (&*gateway, asked.cell);
-        let (plain, from) = (&asked.clone().validate()?, &FromTemplate::new(asked)?);
-        let cell = place(gateway, caller, &head, from, wanted, &options).await?;
+pub fn ensure_at_leader<'r>(
+    gateway: &'r Gateway,
+    caller: &'r Caller<'r>,
+    head: &'r Parts,
+    name: &'r str,
+    options: &'r RequestOptions,
+) -> BoxFuture<'r, Result<Response, Failure>> {
+    Box::pin(async move {
+        let from = &FromTemplate::on_first_use(caller.require_template()?, name)?;
+        let cell = place(gateway, caller, head, from, None, options).await?;
         let work = |options| async move {
-            check_own_cell(gateway, plain, wanted)?;
             let create = Operation::CreateFrom(from.clone());
-            caller.change(create, &options).await.map(described)
+            let created = match caller.change::<DatabaseInfo>(create, &options).await {
+                Ok(_) => true,
+                Err(failure) if failure.kind == FailureKind::DatabaseExists => false,
+                Err(failure) => return Err(failure),
+            };
+            Ok(envelope::success(&json!({ "created": created }), None))
         };
-        let asked = Asked::Create(&from.name);
-        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         let route = gateway.route_to(caller, cell);
         route
-            .at_leader(&head, &body.bytes, Effect::Writes, &options, work)
+            .at_leader(head, &Bytes::new(), Effect::Writes, options, work)
             .await
-    };
-    gateway.answer(caller, &head, work).await
-}
-
-/// Creates a database from the template of the request's token, unless it exists.
-pub(crate) async fn ensure(gateway: Shared, path: NamePath, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::Create, &head);
-    let work = async {
-        let options = RequestOptions::read_open_ended(&head.headers)?;
-        ensure_at_leader(&gateway, caller, &head, &paths::variables(path)?, &options).await
-    };
-    gateway.answer(caller, &head, work).await
-}
-
-pub(crate) async fn ensure_at_leader(
-    gateway: &Gateway,
-    caller: &Caller<'_>,
-    head: &Parts,
-    name: &str,
-    options: &RequestOptions,
-) -> Result<Response, Failure> {
-    let from = &FromTemplate::on_first_use(caller.require_template()?, name)?;
-    let cell = place(gateway, caller, head, from, None, options).await?;
-    let work = |options| async move {
-        let create = Operation::CreateFrom(from.clone());
-        let created = match caller.change::<DatabaseInfo>(create, &options).await {
-            Ok(_) => true,
-            Err(failure) if failure.kind == FailureKind::DatabaseExists => false,
-            Err(failure) => return Err(failure),
-        };
-        Ok(envelope::success(&json!({ "created": created }), None))
-    };
-    let route = gateway.route_to(caller, cell);
-    route
-        .at_leader(head, &Bytes::new(), Effect::Writes, options, work)
-        .await
+    })
 }
 
 /// Chooses the cell of the new database, within the template's jurisdiction. `wanted` is the one that the request names.
-async fn place(
-    gateway: &Gateway,
-    caller: &Caller<'_>,
-    head: &Parts,
-    from: &FromTemplate,
+pub fn place<'r>(
+    gateway: &'r Gateway,
+    caller: &'r Caller<'r>,
+    head: &'r Parts,
+    from: &'r FromTemplate,
     wanted: Option<CellId>,
-    options: &RequestOptions,
-) -> Result<CellId, Failure> {
-    caller.check_template(from)?;
-    if is_placed(gateway, head, options) {
-        return Ok(gateway.directory.own());
-    }
-    let found = gateway.directory.find(&from.template, options.deadline);
-    let template = found.await?.ok_or_else(|| no_template(&from.template))?;
-    choose_cell(gateway, &from.settings(&template.entry)?, wanted, options).await
+    options: &'r RequestOptions,
+) -> BoxFuture<'r, Result<CellId, Failure>> {
+    Box::pin(async move {
+        caller.check_template(from)?;
+        if is_placed(gateway, head, options) {
+            return Ok(gateway.directory.own());
+        }
+        let found = gateway.directory.find(&from.template, options.deadline);
+        let template = found.await?.ok_or_else(|| no_template(&from.template))?;
+        choose_cell(gateway, &from.settings(&template.entry)?, wanted, options).await
+    })
 }
 
 /// Whether this node or its directory knows a database of this name.
-pub(crate) async fn is_known(
-    gateway: &Gateway,
-    name: &str,
-    options: &RequestOptions,
-) -> Result<bool, Failure> {
-    let directory = &gateway.directory;
-    Ok(gateway.names.resolve(name).is_some()
-        || (directory.is_needed() && directory.find(name, options.deadline).await?.is_some()))
+pub fn is_known<'r>(
+    gateway: &'r Gateway,
+    name: &'r str,
+    options: &'r RequestOptions,
+) -> BoxFuture<'r, Result<bool, Failure>> {
+    Box::pin(async move {
+        let directory = &gateway.directory;
+        Ok(gateway.names.resolve(name).is_some()
+            || (directory.is_needed() && directory.find(name, options.deadline).await?.is_some()))
+    })
 }
 
 /// Creates the database of a request whose token has a template, unless it exists. If this fails, the request has not run.
-pub(crate) fn on_first_use<'r>(
+pub fn on_first_use<'r>(
     gateway: &'r Gateway,
     caller: &'r Caller<'r>,
     head: &'r Parts,

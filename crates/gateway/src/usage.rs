@@ -11,25 +11,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, Request};
-use axum::response::Response;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
-use serde::Deserialize;
 use tidemark_host::{DiskPath, Environment, on_thread};
-use tidemark_protocol::d1::{invalid_property, malformed};
 use tidemark_protocol::render::Tally;
 use tidemark_protocol::usage::{DatabaseUsage, Usage, UsageOfDay};
-use tidemark_protocol::{DatabaseId, Failure, NodeId, Region, Right};
+use tidemark_protocol::{DatabaseId, NodeId, Region};
 use tokio::time::sleep;
 
-use self::files::{Day, Files};
+pub use self::files::Day;
+use self::files::Files;
 use crate::config::Identity;
-use crate::gateway::Shared;
-use crate::http::envelope;
-use crate::http::options::RequestOptions;
-use crate::metrics::Route;
 
 const MINUTE_MS: u64 = 60_000;
 /// Requests for different databases seldom wait for the same lock.
@@ -40,7 +32,7 @@ const REGIONS_MAX: usize = 32;
 type Counts = HashMap<DatabaseId, DatabaseUsage, RandomState>;
 
 /// The usage of one node's databases.
-pub(crate) struct UsageCounter {
+pub struct UsageCounter {
     node: NodeId,
     region: Region,
     environment: Environment,
@@ -64,7 +56,7 @@ impl UsageCounter {
     }
 
     /// Counts usage that came by way of the region `entry`, or else directly. `name` looks up the database's name.
-    pub(crate) fn count(
+    pub fn count(
         &self,
         database: DatabaseId,
         entry: Option<&Region>,
@@ -115,7 +107,7 @@ impl UsageCounter {
     }
 
     /// Returns the usage of the first day from `since` on that has any.
-    async fn report(self: &Arc<Self>, since: Option<Day>) -> io::Result<UsageOfDay> {
+    pub async fn report(self: &Arc<Self>, since: Option<Day>) -> io::Result<UsageOfDay> {
         let node = self.node.to_string();
         self.after_saving(move |files| {
             let mut days = files.days()?.into_iter().filter(|day| Some(*day) >= since);
@@ -135,7 +127,7 @@ impl UsageCounter {
 }
 
 /// Returns the usage of statements that have run, and whose answer has this many bytes.
-pub(crate) fn of_answer(tally: &Tally, bytes: usize) -> Usage {
+pub fn of_answer(tally: &Tally, bytes: usize) -> Usage {
     let mut usage = sent(tally.rows_read, bytes as u64);
     (usage.reads, usage.writes) = (u64::from(!tally.wrote), u64::from(tally.wrote));
     usage.rows_written = tally.rows_written;
@@ -144,7 +136,7 @@ pub(crate) fn of_answer(tally: &Tally, bytes: usize) -> Usage {
 }
 
 /// Returns the usage of a stream or an export, which is no request of its own.
-pub(crate) fn sent(rows_read: u64, bytes: u64) -> Usage {
+pub fn sent(rows_read: u64, bytes: u64) -> Usage {
     let mut usage = Usage::default();
     (usage.rows_read, usage.bytes_sent) = (rows_read, bytes);
     usage
@@ -157,43 +149,4 @@ fn add(counted: &mut DatabaseUsage, region: &Region, usage: &Usage) {
         None if regions.len() >= REGIONS_MAX => regions[0].1.add(usage),
         None => regions.push((region.clone(), *usage)),
     }
-}
-
-#[derive(Deserialize)]
-pub(crate) struct Parameters {
-    since: Option<String>,
-}
-
-/// Reports what this node has counted on one day. The request is never forwarded.
-pub(crate) async fn report(
-    gateway: Shared,
-    query: Result<Query<Parameters>, QueryRejection>,
-    request: Request,
-) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::Audit, &head);
-    let work = async {
-        caller.check_everywhere(Right::Administer)?;
-        let Query(asked) = query.map_err(|rejection| malformed(&rejection.body_text()))?;
-        let since = asked.since.map(|text| {
-            let reason = format!("'{text}' is not a day such as 2026-12-31");
-            Day::parse(&text).ok_or_else(|| invalid_property("since", reason))
-        });
-        let (since, options) = (since.transpose()?, RequestOptions::read(&head.headers)?);
-        let counter = gateway.guard.usage.as_ref();
-        let counter = counter.ok_or_else(|| Failure::bad_request("this node counts no usage"))?;
-        let report = async {
-            let unread = |error| {
-                Failure::unavailable(format!(
-                    "this node's usage cannot be saved or read: {error}"
-                ))
-            };
-            counter.report(since).await.map_err(unread)
-        };
-        Ok(envelope::success(
-            &options.within_deadline(report).await?,
-            None,
-        ))
-    };
-    gateway.answer(caller, &head, work).await
 }

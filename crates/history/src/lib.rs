@@ -13,7 +13,7 @@ mod test_voter;
 
 pub use archive::{
     Archive, ArchiveConfig, FOLDER, Gap, HistoryError, PAGES, PastPages, PastState, Peer,
-    REMOTE_PAGES_MAX, RemoteState, RestoredCell, RetentionPins, history_is_of_deleted,
+    REMOTE_PAGES_MAX, RemoteState, RestoredCell, RetentionPins, StateAtTime, history_is_of_deleted,
     history_is_whole, inherit_history, routes,
 };
 pub use databases::Databases;

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::budget::{Budget, Holder, Permit, WaitingPool};
+use crate::budget::{Budget, Permit, WaitingPool};
 use crate::processor::ProcessorUse;
 use crate::threads::block_until;
 
@@ -50,7 +50,7 @@ impl Background {
     fn next_slice(&mut self, is_node_busy: bool) {
         self.turn = None;
         if is_node_busy {
-            let turn = self.turns.reserve(Holder::BACKGROUND, 1);
+            let turn = self.turns.reserve(1);
             self.turn = block_until(Instant::now() + WAIT_MAX, turn);
         }
         self.before = ProcessorUse::now();

@@ -1,7 +1,7 @@
 //! What a node may hold at one time: memory, file handles, spool space, threads and requests.
 //!
 //! A [`Budget`] has a pool for each such bound of the whole node, and the table below has all their sizes. Nothing is shared
-//! between two budgets. Work reserves from a pool in the name of a [`Holder`], and releases by dropping what it got.
+//! between two budgets. Work reserves from a pool, and releases by dropping what it got.
 //!
 //! | when the pool is full, its user | it calls |
 //! |---|---|
@@ -9,12 +9,13 @@
 //! | waits, first come, first served | [`WaitingPool::reserve`] |
 //! | evicts | [`Pool::reserve_anyway`], and then drops older reservations |
 //!
-//! A pool that is marked `fair` refuses the databases that hold most, and still has room for the others.
+//! A pool that is marked `fair` refuses the databases that hold most, and still has room for the others. A [`Holder`] names
+//! the database.
 //!
 //! A large reservation of memory is also refused if the process as a whole has no room for it ([`Budget::keep_within`]).
 
+mod admission;
 mod cached_file;
-mod crowds;
 mod file_handles;
 mod holder;
 mod memory;
@@ -30,7 +31,7 @@ use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 
 pub use self::cached_file::{CachedFile, FileHandle};
 pub use self::file_handles::FileHandles;
-pub use self::holder::{Class, Holder};
+pub use self::holder::Holder;
 use self::memory::Memory;
 pub use self::memory::release_memory_with;
 use self::open_databases::Scans;

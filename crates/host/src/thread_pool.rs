@@ -62,7 +62,7 @@ impl ThreadPool {
             state: Mutex::new(State {
                 jobs: VecDeque::new(),
                 resting: Vec::new(),
-                threads: Reservation::empty(threads, Holder::REQUEST),
+                threads: Reservation::empty(threads, Holder::NODE),
                 is_called: false,
             }),
         }))

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use fail::fail_point;
-use tidemark_cells::answers::AnswerRow;
-use tidemark_cells::moves_table::{self, MoveRow, RowState};
-use tidemark_cells::{is_unmet, require, require_owned, text};
+use futures_util::future::BoxFuture;
+use tidemark_catalogue::answers::AnswerRow;
+use tidemark_catalogue::databases::require_owned;
+use tidemark_catalogue::moves::steps::{self, LEAVING_MAX};
+use tidemark_catalogue::moves::{self, MoveRow, RowState};
+use tidemark_catalogue::settings::is_unmet;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::Outcome;
 use tidemark_protocol::placement::{Destination, MoveAction, MoveState, MoveStatus};
@@ -17,7 +20,6 @@ use tokio::time::timeout;
 
 use crate::incoming::check_size;
 use crate::moves::{ASK_EVERY, Leader, Moves, Stage, not_leading};
-use crate::statements::{self, LEAVING_MAX};
 
 const CANCELLED: &str = "the move was cancelled";
 
@@ -33,29 +35,31 @@ impl Moves {
     }
 
     /// Like [`Self::act`], and keeps the answer for a retry. A second try under the same request id fails.
-    pub async fn act_once(
+    pub fn act_once(
         self: &Arc<Self>,
         uuid: DatabaseId,
         action: MoveAction,
         request: Option<RequestId>,
         deadline: Deadline,
-    ) -> Result<MoveStatus, Failure> {
-        self.cells()?;
-        let leader = self.leader().ok_or_else(not_leading)?;
-        let late = match action {
-            MoveAction::Status => FailureKind::Deadline,
-            MoveAction::Start(_) | MoveAction::Cancel => FailureKind::Unknown,
-        };
-        let acted = deadline
-            .timeout(leader.act(uuid, action, request, deadline))
-            .await;
-        let limit = deadline.limit;
-        acted.map_err(|_| {
-            Failure::new(
-                late,
-                format!("the state of the move is not known after {limit:?}: ask again"),
-            )
-        })?
+    ) -> BoxFuture<'_, Result<MoveStatus, Failure>> {
+        Box::pin(async move {
+            self.cells()?;
+            let leader = self.leader().ok_or_else(not_leading)?;
+            let late = match action {
+                MoveAction::Status => FailureKind::Deadline,
+                MoveAction::Start(_) | MoveAction::Cancel => FailureKind::Unknown,
+            };
+            let acted = deadline
+                .timeout(leader.act(uuid, action, request, deadline))
+                .await;
+            let limit = deadline.limit;
+            acted.map_err(|_| {
+                Failure::new(
+                    late,
+                    format!("the state of the move is not known after {limit:?}: ask again"),
+                )
+            })?
+        })
     }
 }
 
@@ -91,7 +95,7 @@ impl Leader {
     ) -> Result<MoveStatus, Failure> {
         let mut statements = Vec::new();
         if let Some(row) = row.as_mut().filter(|row| row.state == RowState::Leaving) {
-            statements = moves_table::refuse(row.target, CANCELLED, self.now_ms());
+            statements = moves::refuse(row.target, CANCELLED, self.now_ms());
             (row.state, row.reason) = (RowState::Refused, Some(CANCELLED.to_owned()));
         }
         let status = self.status(entry, row).await?;
@@ -134,8 +138,7 @@ impl Leader {
 
     /// Returns the newest attempt of a database. Fails if that has given it away, so that its new owner is asked.
     async fn newest(&self, entry: &CatalogueEntry) -> Result<Option<MoveRow>, Failure> {
-        let row =
-            moves_table::newest(&*self.voter, "source = ?1 OR target = ?1", text(entry.id)).await?;
+        let row = moves::newest_of_copy(&*self.voter, entry.id).await?;
         if row.as_ref().is_some_and(|row| row.state == RowState::Given) {
             self.refresh().await?;
             return Err(Failure::no_database(entry.uuid));
@@ -240,13 +243,10 @@ impl Leader {
             to_region: self.cells()?.all.get(&to).map(|it| it.region.clone()),
             ..self.status(entry, None).await?
         };
-        let mut statements = statements::leave(attempt, to, entry, self.now_ms());
+        let mut statements = steps::leave(attempt, to, entry, self.now_ms());
         if request.is_some() {
             // The request is recorded only together with its attempt.
-            statements.push(require(
-                "SELECT 1 FROM moves WHERE target = ?",
-                text(attempt),
-            ));
+            statements.push(moves::require_attempt(attempt));
             statements.extend(self.record(entry, request, &Outcome::MoveStarted(queued)));
         }
         fail_point!("moves::before_leave");

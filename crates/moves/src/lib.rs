@@ -1,7 +1,7 @@
 //! Moves a database to another cell while it is in use.
 //!
 //! The database gets a new local id in the *target* cell. Its name, UUID, positions and bookmarks stay. One row in the
-//! catalogue of the *source* decides each attempt, once ([`tidemark_cells::moves_table`]).
+//! catalogue of the *source* decides each attempt, once ([`tidemark_catalogue::moves`]).
 //!
 //! 1. The source commits the attempt as *leaving*, and offers it until the target has committed a hidden, empty copy.
 //! 2. The target asks for *more*, with the hashes of its pages. It commits the pages that differ and their requests as one
@@ -33,7 +33,6 @@ mod moves;
 pub mod past;
 mod sabotage;
 mod source;
-mod statements;
 mod target;
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tidemark_cells::moves_table::MoveRow;
+use tidemark_catalogue::moves::MoveRow;
 use tidemark_directory::{Directory, not_leader, refusal};
 use tidemark_host::Deadline;
 use tidemark_net::{ClusterSecret, unauthorized};

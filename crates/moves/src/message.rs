@@ -3,10 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tidemark_cells::GenerationRange;
-use tidemark_cells::answers::AnswerRow;
-use tidemark_protocol::attributes::Attributes;
-use tidemark_protocol::catalogue::EpochEnd;
+use tidemark_catalogue::moves::steps::Belongings;
 use tidemark_protocol::{CatalogueEntry, CellId, Failure, LocalId, Position};
 
 use crate::frame::{self, Kind, malformed};
@@ -71,22 +68,6 @@ pub(crate) enum Answer {
     Failed {
         reason: String,
     },
-}
-
-/// What the source's catalogue has about a database, and the offer may have lacked.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Belongings {
-    pub(crate) replicated: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) size_limit: Option<u64>,
-    #[serde(default, skip_serializing_if = "Attributes::is_empty")]
-    pub(crate) attributes: Attributes,
-    pub(crate) epoch_ends: Vec<EpochEnd>,
-    /// Those of its embedded replicas. The source issues none after the decision.
-    pub(crate) generations: Option<GenerationRange>,
-    /// The first answers that concern its name. The source adds none after the decision.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) answers: Vec<AnswerRow>,
 }
 
 impl Question {

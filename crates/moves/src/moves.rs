@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use prometheus_client::registry::Registry;
-use tidemark_cells::moves_table::{self, MoveRow, RowState};
-use tidemark_cells::{Voter, statement};
+use tidemark_catalogue::moves::{self, MoveRow, RowState, steps};
+use tidemark_catalogue::{deletions, no_op};
+use tidemark_cells::Voter;
 use tidemark_directory::Directory;
 use tidemark_host::{Backoff, Deadline, Environment, on_thread};
 use tidemark_protocol::placement::{CellState, Cells};
@@ -21,7 +23,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::copies::MovableCopies;
 use crate::link::Link;
 use crate::metrics::Metrics;
-use crate::statements;
 use crate::target::Arrival;
 
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
@@ -99,16 +100,18 @@ impl Moves {
     }
 
     /// Works on the moves whenever this node leads one of several cells. It runs as long as the voter.
-    pub async fn run(self: Arc<Self>) {
-        let (mut term, mut catalogue) = (self.voter.term(), self.voter.catalogue_position());
-        while self.cells().is_err() && catalogue.changed().await.is_ok() {}
-        while term.wait_for(Option::is_some).await.is_ok() {
-            if let Some(leader) = self.leader() {
-                leader.while_leading(leader.work()).await;
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (mut term, mut catalogue) = (self.voter.term(), self.voter.catalogue_position());
+            while self.cells().is_err() && catalogue.changed().await.is_ok() {}
+            while term.wait_for(Option::is_some).await.is_ok() {
+                if let Some(leader) = self.leader() {
+                    leader.while_leading(leader.work()).await;
+                }
+                self.progress.send_modify(BTreeMap::clear);
+                self.metrics.unfinished.set(0);
             }
-            self.progress.send_modify(BTreeMap::clear);
-            self.metrics.unfinished.set(0);
-        }
+        })
     }
 
     pub(crate) fn leader(self: &Arc<Self>) -> Option<Leader> {
@@ -137,7 +140,7 @@ impl Moves {
     }
 
     pub(crate) async fn row(&self, attempt: LocalId) -> Result<Option<MoveRow>, Failure> {
-        moves_table::attempt(&*self.voter, attempt).await
+        moves::attempt(&*self.voter, attempt).await
     }
 
     pub(crate) fn progress_of(&self, attempt: LocalId) -> Progress {
@@ -227,7 +230,7 @@ impl Leader {
             tracing::warn!(%error, "old moves stay on record for now");
         }
         loop {
-            match moves_table::unfinished(&*self.voter).await {
+            match moves::unfinished(&*self.voter).await {
                 Ok(rows) => {
                     self.metrics
                         .unfinished
@@ -241,10 +244,9 @@ impl Leader {
     }
 
     async fn expire(&self) -> Result<(), Failure> {
-        let exists = statement("SELECT 1 FROM sqlite_schema WHERE name = 'deletions'", []);
-        let tables = self.voter.read(LocalId::CATALOGUE, exists).await?;
-        self.write(statements::expire(
-            !tables.is_empty(),
+        let has_deletions = deletions::table_exists(&*self.voter).await?;
+        self.write(steps::expire(
+            has_deletions,
             self.environment.clock.expiry_ms(),
         ))
         .await
@@ -293,7 +295,7 @@ impl Leader {
 
     /// Brings the catalogue in memory up to what SQL has shown.
     pub(crate) async fn refresh(&self) -> Result<(), Failure> {
-        self.write(vec![statement("SELECT 1", [])]).await
+        self.write(vec![no_op()]).await
     }
 
     /// Fails unless this node still leads. Then no other leader has changed what it read before.

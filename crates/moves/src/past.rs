@@ -20,6 +20,7 @@ mod stays;
 use async_trait::async_trait;
 use axum::http::HeaderMap;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use tidemark_cells::Voter;
 use tidemark_directory::Directory;
 use tidemark_history::{Archive, HistoryError, PastState, Peer, RemoteState};
@@ -29,7 +30,7 @@ use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery, Momen
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Position,
-    ShortBookmark,
+    ShortBookmark, failure_texts,
 };
 
 pub use self::lineage::{Lineage, Next};
@@ -43,12 +44,7 @@ pub const NEWEST_MS: u64 = u64::MAX;
 
 /// Reports that a wrong clock hides which state of a database was the newest at a time.
 pub fn doubtful_time(database: DatabaseId, time_ms: u64) -> Failure {
-    Failure::bad_request(format!(
-        "the state of database {database} at {} cannot be told, because the leader's clock was wrong when transactions near that \
-         time were recorded: name the state by its bookmark, which `tidemark db history` lists. A new branch has right \
-         times again",
-        timestamp(time_ms)
-    ))
+    failure_texts::doubtful_time(database, &timestamp(time_ms))
 }
 
 /// What one voter's history answers, for itself and for other cells.
@@ -150,45 +146,54 @@ impl<'h> Search<'h> {
     }
 
     /// Finds the newest acknowledged state of a database that `cell` owns.
-    pub async fn newest(&self, cell: CellId, database: DatabaseId) -> Result<FoundState, Failure> {
-        if cell == self.own {
-            return self.history.newest(database, self.deadline).await;
-        }
-        let question = Question::Newest(database);
-        let (directory, deadline) = (self.history.directory(), self.deadline_for(&question));
-        let answer = directory.call(cell, PAST_PATH, &question, deadline).await;
-        answer.map_err(|failure| remote::unless_too_old(cell, failure))
+    pub fn newest(
+        &self,
+        cell: CellId,
+        database: DatabaseId,
+    ) -> BoxFuture<'_, Result<FoundState, Failure>> {
+        Box::pin(async move {
+            if cell == self.own {
+                return self.history.newest(database, self.deadline).await;
+            }
+            let question = Question::Newest(database);
+            let (directory, deadline) = (self.history.directory(), self.deadline_for(&question));
+            let answer = directory.call(cell, PAST_PATH, &question, deadline).await;
+            answer.map_err(|failure| remote::unless_too_old(cell, failure))
+        })
     }
 
     /// Finds the state that was the newest at a time.
-    pub async fn at_time(
-        &mut self,
-        entry: &CatalogueEntry,
+    pub fn at_time<'a>(
+        &'a mut self,
+        entry: &'a CatalogueEntry,
         time_ms: u64,
-    ) -> Result<FoundState, Failure> {
-        let mut stay = self.present(entry).await?;
-        let mut last = stay.clone();
-        while self.is_before(time_ms, &stay).await? {
-            stay = match self.before(&stay).await? {
-                Before::Stay(earlier) => earlier,
-                Before::Lost(failure) => return Err(failure),
-                Before::Nothing => {
-                    let (time, uuid, created) = (timestamp(time_ms), entry.uuid, stay.created_at);
-                    let text = format!(
-                        "the state at {time} does not exist: database {uuid} was made at {created}"
-                    );
-                    return Err(Failure::bad_request(text));
+    ) -> BoxFuture<'a, Result<FoundState, Failure>> {
+        Box::pin(async move {
+            let mut stay = self.present(entry).await?;
+            let mut last = stay.clone();
+            while self.is_before(time_ms, &stay).await? {
+                stay = match self.before(&stay).await? {
+                    Before::Stay(earlier) => earlier,
+                    Before::Lost(failure) => return Err(failure),
+                    Before::Nothing => {
+                        let (time, uuid, created) =
+                            (timestamp(time_ms), entry.uuid, stay.created_at);
+                        let text = format!(
+                            "the state at {time} does not exist: database {uuid} was made at {created}"
+                        );
+                        return Err(Failure::bad_request(text));
+                    }
+                };
+                if stay.end == End::Deleted {
+                    last = stay.clone();
                 }
-            };
-            if stay.end == End::Deleted {
-                last = stay.clone();
             }
-        }
-        let position = match stay.only_state() {
-            Some(only) => only,
-            None => self.position_at(&stay, time_ms).await?,
-        };
-        self.locate(last, stay.within(position)).await
+            let position = match stay.only_state() {
+                Some(only) => only,
+                None => self.position_at(&stay, time_ms).await?,
+            };
+            self.locate(last, stay.within(position)).await
+        })
     }
 
     async fn position_at(&mut self, stay: &Stay, time_ms: u64) -> Result<Position, Failure> {
@@ -203,92 +208,93 @@ impl<'h> Search<'h> {
         if time_ms >= stay.began_ms() {
             return Ok(false);
         }
-        let doubt = doubtful_time(stay.uuid, time_ms);
         let is_in_future = stay.began_ms() > self.history.archive()?.now_ms() + TOLERANCE_MS;
-        // Other failures are expected, because the stay need not have a state of that time.
-        if is_in_future
-            || self
-                .position_at(stay, time_ms)
-                .await
-                .is_err_and(|it| it.message.contains(&doubt.message))
-        {
-            return Err(doubt);
+        if is_in_future || is_time_doubtful(self.position_at(stay, time_ms).await.err())? {
+            return Err(doubtful_time(stay.uuid, time_ms));
         }
         Ok(true)
     }
 
     /// Finds the state of a bookmark, which may be of a former UUID.
-    pub async fn at_bookmark(
-        &mut self,
-        entry: &CatalogueEntry,
+    pub fn at_bookmark<'a>(
+        &'a mut self,
+        entry: &'a CatalogueEntry,
         bookmark: Bookmark,
-        key: &BookmarkKey,
-    ) -> Result<FoundState, Failure> {
-        let mut stay = self.present(entry).await?;
-        let error = match bookmark.verify(key, entry.uuid) {
-            Ok(position) => return self.locate(stay, position).await,
-            Err(error) => error,
-        };
-        while let Before::Stay(earlier) = self.before(&stay).await? {
-            if let Ok(position) = bookmark.verify(key, earlier.uuid) {
-                return self.locate(earlier, position).await;
+        key: &'a BookmarkKey,
+    ) -> BoxFuture<'a, Result<FoundState, Failure>> {
+        Box::pin(async move {
+            let mut stay = self.present(entry).await?;
+            let error = match bookmark.verify(key, entry.uuid) {
+                Ok(position) => return self.locate(stay, position).await,
+                Err(error) => error,
+            };
+            while let Before::Stay(earlier) = self.before(&stay).await? {
+                if let Ok(position) = bookmark.verify(key, earlier.uuid) {
+                    return self.locate(earlier, position).await;
+                }
+                stay = earlier;
             }
-            stay = earlier;
-        }
-        Err(Failure::new(FailureKind::BadBookmark, error.to_string()))
+            Err(Failure::new(FailureKind::BadBookmark, error.to_string()))
+        })
     }
 
     /// Finds the state of a short bookmark. Former UUIDs are not searched, because each counted its transactions from 1.
-    pub async fn at_short(
-        &mut self,
-        entry: &CatalogueEntry,
+    pub fn at_short<'a>(
+        &'a mut self,
+        entry: &'a CatalogueEntry,
         short: ShortBookmark,
-    ) -> Result<FoundState, Failure> {
-        let present = self.present(entry).await?;
-        let stay = self.stay_with(present, short).await?;
-        let position = match stay.first().filter(|first| short == (*first).into()) {
-            Some(first) => first,
-            None if stay.cell == self.own => self.history.position_of(&stay, short).await?,
-            None => {
-                self.ask(&stay, Question::Short(stay.clone(), short.epoch, short.seq))
-                    .await?
-            }
-        };
-        Ok(FoundState { stay, position })
+    ) -> BoxFuture<'a, Result<FoundState, Failure>> {
+        Box::pin(async move {
+            let present = self.present(entry).await?;
+            let stay = self.stay_with(present, short).await?;
+            let position = match stay.first().filter(|first| short == (*first).into()) {
+                Some(first) => first,
+                None if stay.cell == self.own => self.history.position_of(&stay, short).await?,
+                None => {
+                    self.ask(&stay, Question::Short(stay.clone(), short.epoch, short.seq))
+                        .await?
+                }
+            };
+            Ok(FoundState { stay, position })
+        })
     }
 
     /// Like [`CellHistory::went_through`], in the cell that the database was in at the time of `state`.
-    pub async fn went_through(
-        &mut self,
-        entry: &CatalogueEntry,
+    pub fn went_through<'a>(
+        &'a mut self,
+        entry: &'a CatalogueEntry,
         state: Position,
         end: Position,
-    ) -> Result<Option<bool>, Failure> {
-        let present = self.present(entry).await?;
-        let stay = self.stay_with(present, state.into()).await?;
-        // The way to a later end leads through the handover.
-        let end = stay.last().filter(|last| end.reached(last)).unwrap_or(end);
-        if stay.cell == self.own {
-            return Ok(self.history.went_through(&stay, state, end).await);
-        }
-        self.ask(&stay, Question::Ancestry(stay.clone(), state, end))
-            .await
+    ) -> BoxFuture<'a, Result<Option<bool>, Failure>> {
+        Box::pin(async move {
+            let present = self.present(entry).await?;
+            let stay = self.stay_with(present, state.into()).await?;
+            // The way to a later end leads through the handover.
+            let end = stay.last().filter(|last| end.reached(last)).unwrap_or(end);
+            if stay.cell == self.own {
+                return Ok(self.history.went_through(&stay, state, end).await);
+            }
+            self.ask(&stay, Question::Ancestry(stay.clone(), state, end))
+                .await
+        })
     }
 
     /// Lists the transactions that led to a state, newest first. The list leaves out what no cell keeps any more, and follows
     /// no move from before `horizon_ms`. It fails if a cell is away. This search must have found `until`.
-    pub async fn transactions(
-        &mut self,
-        entry: &CatalogueEntry,
+    pub fn transactions<'a>(
+        &'a mut self,
+        entry: &'a CatalogueEntry,
         until: FoundState,
         mut query: HistoryQuery,
         horizon_ms: u64,
-    ) -> Result<Vec<HistoryEntry>, Failure> {
-        let (mut stay, mut until) = (until.stay, Some(until.position));
-        let mut all = Vec::new();
-        while query.limit > 0 {
-            let mut listed =
-                if stay.only_state().is_some() || self.history.directory().is_removed(stay.cell) {
+    ) -> BoxFuture<'a, Result<Vec<HistoryEntry>, Failure>> {
+        Box::pin(async move {
+            let (mut stay, mut until) = (until.stay, Some(until.position));
+            let mut all = Vec::new();
+            while query.limit > 0 {
+                let mut listed = if stay.only_state().is_some()
+                    || self.history.directory().is_removed(stay.cell)
+                {
                     Vec::new()
                 } else if stay.cell == self.own {
                     self.history.transactions(&stay, until, query).await?
@@ -301,20 +307,21 @@ impl<'h> Search<'h> {
                     };
                     self.ask(&stay, question).await?
                 };
-            for transaction in &mut listed {
-                transaction.before_undelete = stay.uuid != entry.uuid;
+                for transaction in &mut listed {
+                    transaction.before_undelete = stay.uuid != entry.uuid;
+                }
+                query.limit = query.limit.saturating_sub(listed.len());
+                all.append(&mut listed);
+                if query.limit == 0 || stay.arrival.is_some_and(|it| it.at_ms < horizon_ms) {
+                    break;
+                }
+                match self.before(&stay).await? {
+                    Before::Stay(earlier) => (until, stay) = (earlier.last(), earlier),
+                    Before::Lost(_) | Before::Nothing => break,
+                }
             }
-            query.limit = query.limit.saturating_sub(listed.len());
-            all.append(&mut listed);
-            if query.limit == 0 || stay.arrival.is_some_and(|it| it.at_ms < horizon_ms) {
-                break;
-            }
-            match self.before(&stay).await? {
-                Before::Stay(earlier) => (until, stay) = (earlier.last(), earlier),
-                Before::Lost(_) | Before::Nothing => break,
-            }
-        }
-        Ok(all)
+            Ok(all)
+        })
     }
 
     /// Returns the source of a state's pages, unless this cell has them.
@@ -341,5 +348,33 @@ impl<'h> Search<'h> {
             };
         }
         Ok(stay)
+    }
+}
+
+/// Returns whether a lookup by time was refused because of a wrong clock. Fails if the history could not check the clocks.
+fn is_time_doubtful(refusal: Option<Failure>) -> Result<bool, Failure> {
+    match refusal {
+        Some(failure) if failure_texts::is_doubtful_time(&failure) => Ok(true),
+        Some(failure) if failure.kind != FailureKind::BadRequest => Err(failure),
+        // A bad request only means that this part of the history has no state of that time.
+        Some(_) | None => Ok(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cell_that_cannot_check_its_clocks_is_not_taken_for_one_without_doubts() {
+        let unavailable = Failure::unavailable("the wall clocks disagree");
+        assert_eq!(
+            is_time_doubtful(Some(unavailable.clone())),
+            Err(unavailable)
+        );
+        let doubtful = doubtful_time(DatabaseId::CATALOGUE, 0);
+        assert_eq!(is_time_doubtful(Some(doubtful)), Ok(true));
+        let expired = Failure::bad_request("the state is not in the history");
+        assert_eq!(is_time_doubtful(Some(expired)), Ok(false));
     }
 }

@@ -4,8 +4,10 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use fail::fail_point;
-use tidemark_cells::moves_table::{self, MoveRow, RowState};
-use tidemark_cells::{GenerationRange, answers};
+use tidemark_catalogue::answers;
+use tidemark_catalogue::moves::steps::{self, Belongings};
+use tidemark_catalogue::moves::{self, MoveRow, RowState};
+use tidemark_catalogue::registry::GenerationRange;
 use tidemark_consensus::unreadable_requests;
 use tidemark_protocol::placement::CellState;
 use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, Position, Seq, Statement};
@@ -17,9 +19,9 @@ use crate::copies::Held;
 use crate::frame::{self, Kind};
 use crate::incoming::PAGES_MAX;
 use crate::link::Output;
-use crate::message::{Answer, Ask, Belongings, Wish};
+use crate::message::{Answer, Ask, Wish};
 use crate::moves::{ASK_EVERY, Leader, Stage, not_leading, pauses, unavailable};
-use crate::{sabotage, statements};
+use crate::sabotage;
 
 /// The most that the target may lack at the decision, in pages and requests. Writers wait until it has them.
 pub(crate) const LAST_BYTES_MAX: usize = 8 << 20;
@@ -30,7 +32,7 @@ impl Leader {
     /// Step 1. It repeats while the attempt is undecided, which also tells the source of the target's problems.
     pub(crate) async fn offer(&self, row: &MoveRow) -> Result<(), Failure> {
         let Some(entry) = self.entry(row.source).filter(|it| it.is_visible()) else {
-            return self.refuse(row.target, statements::DELETED).await;
+            return self.refuse(row.target, steps::DELETED).await;
         };
         if self.state_of(row.cell) == Some(CellState::Removed) {
             let reason = format!("cell {} was removed", row.cell);
@@ -56,7 +58,7 @@ impl Leader {
 
     /// Decides that the database stays, unless the attempt is decided.
     pub(crate) async fn refuse(&self, attempt: LocalId, reason: &str) -> Result<(), Failure> {
-        self.write_refusal(moves_table::refuse(attempt, reason, self.now_ms()))
+        self.write_refusal(moves::refuse(attempt, reason, self.now_ms()))
             .await
     }
 
@@ -153,7 +155,7 @@ impl Leader {
     /// Returns why an undecided attempt cannot succeed.
     async fn obstacle(&self, row: &MoveRow, base: Position) -> Result<Option<String>, Failure> {
         let (Some(entry), cell) = (self.entry(row.source), row.cell) else {
-            return Ok(Some(statements::DELETED.to_owned()));
+            return Ok(Some(steps::DELETED.to_owned()));
         };
         if let Some(name) = &entry.jurisdiction {
             let cells = self.cells()?;
@@ -229,7 +231,7 @@ impl Leader {
         fail_point!("moves::before_give");
         let decided = loop {
             match self
-                .write(statements::give(row, held.position, self.now_ms()))
+                .write(steps::give(row, held.position, self.now_ms()))
                 .await
             {
                 Err(error) if may_be_proposed || error.kind == FailureKind::Unknown => {
@@ -261,7 +263,7 @@ impl Leader {
             .await?;
         let _hold = Some(held.hold).filter(|_| !sabotage::releases_in_doubt());
         sleep(ASK_EVERY).await;
-        self.write(statements::give(row, held.position, self.now_ms()))
+        self.write(steps::give(row, held.position, self.now_ms()))
             .await
     }
 
@@ -342,7 +344,7 @@ impl Leader {
             && self.entry(row.source).is_some()
         {
             let mut statements = self.copies.record_removal(row.source).await?;
-            statements.extend(statements::delete_given(&row, opened));
+            statements.extend(steps::delete_given(&row, opened));
             statements.extend(catalogue.map(|at| tidemark_cells::note_seen(row.cell, at)));
             fail_point!("moves::before_delete");
             self.write(statements).await?;

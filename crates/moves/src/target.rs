@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use fail::fail_point;
-use tidemark_cells::MovedRequests;
-use tidemark_cells::moves_table::{self, MoveRow, RowState};
+use tidemark_catalogue::moved_requests::MovedRequests;
+use tidemark_catalogue::moves::steps::{self, Belongings};
+use tidemark_catalogue::moves::{self, MoveRow, RowState};
 use tidemark_consensus::unreadable_requests;
 use tidemark_engine::genesis_position;
 use tidemark_host::Deadline;
-use tidemark_host::budget::{Holder, Permit};
+use tidemark_host::budget::Permit;
 use tidemark_protocol::placement::CellState;
 use tidemark_protocol::{
     CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position, RequestId, Statement,
@@ -18,9 +19,9 @@ use tokio::time::sleep;
 
 use crate::frame::{Frames, Kind};
 use crate::incoming::Incoming;
-use crate::message::{Answer, Ask, Belongings, Question, Wish, from_frame};
+use crate::message::{Answer, Ask, Question, Wish, from_frame};
 use crate::moves::{ASK_EVERY, Leader, Stage, pauses, unavailable};
-use crate::{sabotage, statements};
+use crate::sabotage;
 
 /// After a round of at most this size, another one would not shorten the wait of the writers.
 const SHORT_BYTES_MAX: usize = 128 << 10;
@@ -65,7 +66,7 @@ impl Leader {
         {
             return refused("it has a database of that name");
         }
-        let statements = statements::accept(attempt, from, entry, self.now_ms());
+        let statements = steps::accept(attempt, from, entry, self.now_ms());
         fail_point!("moves::before_accept");
         let written = match &entry.jurisdiction {
             Some(name) => self.copies.write_within(self.term, name, statements).await,
@@ -107,7 +108,7 @@ impl Leader {
         belongings: &Belongings,
         requests: Vec<Statement>,
     ) -> Result<(), Failure> {
-        let mut statements = statements::open(row, at, belongings, &*self.environment.clock);
+        let mut statements = steps::open(row, at, belongings, &*self.environment.clock);
         statements.extend(requests);
         if let Some(range) = belongings.generations {
             statements.extend(range.record(&row.name, self.catalogue_position()?));
@@ -143,11 +144,11 @@ impl Leader {
             }
         }
         fail_point!("moves::before_done");
-        self.write(statements::done(row.target)).await
+        self.write(steps::done(row.target)).await
     }
 
     async fn drop_copy(&self, row: &MoveRow, reason: &str) -> Result<(), Failure> {
-        let statements = moves_table::drop_copy(row.target, reason, self.now_ms());
+        let statements = moves::drop_copy(row.target, reason, self.now_ms());
         fail_point!("moves::before_drop");
         self.write(statements).await?;
         fail_point!("moves::after_drop");
@@ -210,7 +211,7 @@ impl<'a> Arrival<'a> {
         let moves = &leader.environment.budget.moves;
         tokio::select! {
             biased;
-            turn = moves.reserve(Holder::BACKGROUND.of(row.target), 1) => self.turn = Some(turn),
+            turn = moves.reserve(1) => self.turn = Some(turn),
             decided = decided => return decided,
         }
         Ok(())

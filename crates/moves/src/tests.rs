@@ -11,8 +11,8 @@ mod rules;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_cells::moves_table::{self, MoveRow, RowState};
-use tidemark_cells::{Voter, integer, statement, text};
+use tidemark_catalogue::moves::{self, MoveRow, RowState};
+use tidemark_catalogue::{Tables, integer, statement, text};
 use tidemark_engine::genesis_position;
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{Destination, MoveAction, MoveState, MoveStatus};
@@ -117,7 +117,7 @@ impl Cluster {
 
     /// Returns a cell's newest row about `db1`.
     async fn row(&self, cell: usize) -> MoveRow {
-        let row = moves_table::newest(&*self.cells[cell], "name = ?1", text("db1"));
+        let row = moves::newest(&*self.cells[cell], "name = ?1", text("db1"));
         row.await.unwrap().unwrap()
     }
 
@@ -153,11 +153,7 @@ impl Cluster {
         sleep(A_WHILE * 2).await;
         for (cell, moves) in self.cells.iter().zip(&self.moves) {
             let progress = format!("{:?}", *moves.progress.borrow());
-            assert_eq!(
-                moves_table::unfinished(&**cell).await.unwrap(),
-                [],
-                "{progress}"
-            );
+            assert_eq!(moves::unfinished(&**cell).await.unwrap(), [], "{progress}");
             assert_eq!(cell.catalogue().unwrap().hidden().count(), 0);
             assert_eq!(progress, "{}");
         }

@@ -14,7 +14,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy::connect::{Connected, Connection};
-use hyper_util::client::legacy::{Client, Error as ClientError};
+use hyper_util::client::legacy::{Client, Error as ClientError, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tidemark_host::budget::Reservation;
 use tidemark_host::{Address, Connector, Io};
@@ -36,15 +36,17 @@ pub struct HttpOptions {
 }
 
 /// Sends requests with bodies of type `B`. Clones share the kept connections.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
+#[debug("HttpClient")]
 pub struct HttpClient<B> {
-    client: Client<Dial, B>,
+    /// The closure hides hyper's client, which each crate that awaits a response would otherwise compile again.
+    request: Arc<dyn Fn(Request<B>) -> ResponseFuture + Send + Sync>,
 }
 
 impl<B> Clone for HttpClient<B> {
     fn clone(&self) -> Self {
         Self {
-            client: self.client.clone(),
+            request: Arc::clone(&self.request),
         }
     }
 }
@@ -98,13 +100,15 @@ where
             .pool_idle_timeout(options.idle_max)
             .pool_max_idle_per_host(options.idle_count_max)
             .build(dial);
-        Self { client }
+        Self {
+            request: Arc::new(move |request| client.request(request)),
+        }
     }
 
     /// Sends a request to the server that its URL names; returns when the head of the answer is there. The caller
     /// bounds the time.
     pub async fn send(&self, request: Request<B>) -> Result<Answer, HttpError> {
-        self.client.request(request).await.map_err(|error| {
+        (self.request)(request).await.map_err(|error| {
             if error.is_connect() {
                 HttpError::Connect(error)
             } else {

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidemark_archive::Ends;
+use tidemark_catalogue::Catalogue;
 use tidemark_host::{DiskPath, SystemClock};
+use tidemark_protocol::LocalId;
 use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::env::Clock as _;
-use tidemark_protocol::{Catalogue, LocalId};
 
 use super::evidence::{Evidence, Goal, age, text};
 use super::{Found, Remains, Source};

@@ -16,15 +16,19 @@
 use std::convert::Infallible;
 
 use tidemark_archive::RecordedTimes;
+use tidemark_catalogue::Catalogue;
+use tidemark_catalogue::epoch_ends::Fate;
 use tidemark_engine::genesis_position;
 use tidemark_history::backup::BatchGap;
 use tidemark_host::SystemClock;
-use tidemark_protocol::catalogue::Fate;
 use tidemark_protocol::env::Clock as _;
-use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq, StateChecksum};
+use tidemark_protocol::{Epoch, LocalId, Position, Seq, StateChecksum};
 
 use super::evidence::{Age, DatabaseLogs, Evidence, Goal, age, begins_with, text, timestamp};
 use super::{Found, Remains, Source};
+
+pub(crate) const DOUBTFUL_TIME: &str = "its state at that time cannot be told, because the leader's clock was wrong then, or this \
+                                        machine's is now: give --at a bookmark, or leave it out for the newest state";
 
 const ANY_AGE: Age = (Epoch(u32::MAX), Seq(u64::MAX));
 const FIRST_WRITE: Position = Position {
@@ -141,9 +145,7 @@ impl Remains<'_> {
             };
             times.are_doubtful_at(time_ms, &steps, now_ms) == Ok(true)
         });
-        let text = "its state at that time cannot be told, because the leader's clock was wrong then, or this machine's is now: \
-                    give --at a bookmark, or leave it out for the newest state";
-        is_doubtful.then(|| text.to_owned())
+        is_doubtful.then(|| DOUBTFUL_TIME.to_owned())
     }
 
     /// A sentence on the writes that are known to be missing, or on why no source can tell.

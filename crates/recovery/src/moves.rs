@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use tidemark_cells::moves_table::{MoveRow, RowState};
-use tidemark_cells::{MovedRequests, statement};
+use tidemark_catalogue::moved_requests::MovedRequests;
+use tidemark_catalogue::moves::{MoveRow, RowState, recovery};
 use tidemark_engine::{Control, Database, Options, Prepared};
 use tidemark_host::timestamp;
 use tidemark_protocol::render::RowCollector;
@@ -37,30 +37,16 @@ impl Moves {
         }
         Prepared::verified(&directory, id, position)?.install()?;
         let opened = Database::open(&directory, id, &Options::default())?;
-        let select = |sql| {
+        let select = |query| {
             let (mut found, control) = (
                 RowCollector::default(),
                 Control::until(Instant::now() + READ_WAIT),
             );
-            let read = opened
-                .database
-                .read(&[statement(sql, [])], &control, &mut found);
+            let read = opened.database.read(&[query], &control, &mut found);
             read.map(|_| found.rows)
         };
-        if select("SELECT 1 FROM sqlite_schema WHERE name = 'moves'")?.is_empty() {
-            return Ok(Self::default());
-        }
-        let rows =
-            select("SELECT * FROM moves WHERE state IN ('given', 'open', 'done') ORDER BY rowid")?;
-        let mut requests = Vec::new();
-        if !select("SELECT 1 FROM sqlite_schema WHERE name = 'moved_requests'")?.is_empty() {
-            requests = select("SELECT * FROM moved_requests ORDER BY rowid")?;
-        }
-        let rows: Option<_> = rows.iter().map(|row| MoveRow::parse(row)).collect();
-        let requests: Option<_> = requests
-            .iter()
-            .map(|row| MovedRequests::parse(row))
-            .collect();
+        let rows = recovery::read_successful(select)?;
+        let requests = MovedRequests::read_all(select)?;
         let (rows, requests) = rows.zip(requests).context("a row is malformed")?;
         Ok(Self { rows, requests })
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Appender, Start};
+use tidemark_catalogue::Catalogue;
 use tidemark_consensus::{RestoredRequests, is_copy};
 use tidemark_encryption::{DataKey, EncryptedDisk};
 use tidemark_engine::Prepared;
@@ -16,7 +17,7 @@ use tidemark_history::backup::BackupStore;
 use tidemark_host::data_directory::copy_in;
 use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq};
+use tidemark_protocol::{Epoch, LocalId, Position, Seq};
 use tidemark_server::{encrypt_new_directory, unlock_folder};
 
 use super::evidence::{Evidence, Goal, age, begins_with};

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Ends, Salvage};
+use tidemark_catalogue::Catalogue;
 use tidemark_consensus::SalvagedLog;
 use tidemark_engine::Stored;
 use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
@@ -17,7 +18,7 @@ use tidemark_history::history_is_whole;
 use tidemark_host::data_directory::{ARCHIVE, DATABASES, IDENTITY, LOCK, SET_ASIDE};
 use tidemark_host::{DiskPath, if_there};
 use tidemark_primary::restore_is_unfinished;
-use tidemark_protocol::{Catalogue, CatalogueEntry, Epoch, LocalId, Position};
+use tidemark_protocol::{CatalogueEntry, Epoch, LocalId, Position};
 use tidemark_server::config::JurisdictionStore;
 use tokio::runtime::Handle;
 

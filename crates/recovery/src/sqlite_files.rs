@@ -4,9 +4,11 @@
 //! catalogue at the time that is asked for. The sources are of one cell, and have the states from a database's time there.
 
 use anyhow::{Context as _, ensure};
+use tidemark_catalogue::Catalogue;
 use tidemark_host::DiskPath;
-use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, LocalId, Moment, Seq};
+use tidemark_protocol::{Bookmark, DatabaseId, LocalId, Moment, Seq};
 
+use crate::losses::DOUBTFUL_TIME;
 use crate::moves::Moves;
 use crate::options::Keys;
 use crate::{Found, Goal, Recovery, Remains};
@@ -81,7 +83,12 @@ fn write_each(
             }
             Some(Moment::Time(_) | Moment::Ago(_)) | None => state(uuid, goal)?,
         };
-        losses.extend(remains.losses(&found));
+        let own = remains.losses(&found);
+        // A wrong clock puts the catalogue and the database in doubt for the same reason, which is given once.
+        if own.iter().any(|it| it == DOUBTFUL_TIME) {
+            losses.retain(|it| !it.ends_with(DOUBTFUL_TIME));
+        }
+        losses.extend(own);
         let lacking = losses.join("; ");
         ensure!(
             losses.is_empty() || found.proved.position.seq != Seq::ZERO,

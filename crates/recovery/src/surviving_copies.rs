@@ -9,11 +9,12 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use tidemark_catalogue::deletions::{Deletion, DeletionReader};
+use tidemark_catalogue::{Catalogue, CatalogueReader, CatalogueReading};
 use tidemark_consensus::Replay;
 use tidemark_engine::{Control, Database, Prepared, genesis_position};
 use tidemark_host::DiskPath;
-use tidemark_protocol::catalogue::{CatalogueReading, Deletion, DeletionReader};
-use tidemark_protocol::{Catalogue, CatalogueReader, Epoch, LocalId, Position, Seq};
+use tidemark_protocol::{Epoch, LocalId, Position, Seq};
 
 use super::evidence::{Age, Evidence, Goal, Logs, age};
 use super::rebuild::{self, Proved};

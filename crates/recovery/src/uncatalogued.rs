@@ -12,11 +12,12 @@
 
 use std::collections::HashSet;
 
+use tidemark_catalogue::{Catalogue, changes};
 use tidemark_engine::{Control, Database, genesis_position};
 use tidemark_history::history_is_of_deleted;
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::value::without_params;
-use tidemark_protocol::{Catalogue, LocalId, Position, Seq, ValueRef};
+use tidemark_protocol::{LocalId, Position, Seq, ValueRef};
 
 use super::evidence::{Evidence, Goal, age, text};
 use super::losses::{is_abandoned, was_restored};
@@ -120,7 +121,7 @@ pub(super) fn changed(
 ) -> anyhow::Result<HashSet<LocalId>> {
     let mut uuids = Uuids::default();
     if catalogue.changes().is_some() {
-        let statement = without_params("SELECT uuid FROM changes");
+        let statement = without_params(changes::CHANGED_DATABASES);
         file.read(&[statement], control, &mut uuids)?;
     }
     Ok(uuids.0)

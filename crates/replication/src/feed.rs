@@ -102,7 +102,7 @@ impl Feed {
             recent: Mutex::new(Recent {
                 databases: HashMap::new(),
                 order: VecDeque::new(),
-                bytes: Reservation::empty(memory, Holder::COMMIT),
+                bytes: Reservation::empty(memory, Holder::NODE),
                 held: BTreeMap::new(),
                 commits: 0,
             }),

@@ -26,13 +26,14 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Instant;
 
+use tidemark_catalogue::Catalogue;
 use tidemark_engine::{Database, ReadError};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{
-    Bookmark, BookmarkError, Catalogue, Delivered, Execute, Failure, Freshness, LocalId, OnMiss,
-    Position, ReadContract, Rules, Why,
+    Bookmark, BookmarkError, Delivered, Execute, Failure, Freshness, LocalId, OnMiss, Position,
+    ReadContract, Rules, Why,
 };
 use tracing::field::{self, Empty};
 use tracing::{Span, debug_span};

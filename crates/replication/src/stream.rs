@@ -358,7 +358,7 @@ impl SourceMessage {
             Self::Transaction { term, transaction } => {
                 to.reserve(8 + transaction.encoded().len());
                 to.put_u64_le(term.0);
-                to.put_slice(transaction.encoded());
+                transaction.encoded().append_to(&mut to);
                 Self::TRANSACTION
             }
             Self::NeedHashes { database } => {

@@ -35,6 +35,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use tidemark_directory::{Directory, PROBE_INTERVAL};
 use tidemark_host::Environment;
@@ -214,27 +215,29 @@ impl Forwarder {
     }
 
     /// Sends `outgoing` to the leader of `route`, and returns its answer, whatever the status.
-    pub async fn forward(
-        &self,
-        route: DatabaseRoute<'_>,
-        outgoing: Outgoing<'_>,
-        options: &RequestOptions,
-    ) -> Result<Forwarded, Failure> {
-        if options.forwarded {
-            return Err(unavailable(
-                "the request was forwarded once already, and this node cannot serve it either",
-            ));
-        }
-        let Some(upstream) = route.upstream() else {
-            return Ok(Forwarded::NotRun(Err(unavailable("no primary is known"))));
-        };
-        match self.try_at(&upstream, route, &outgoing, options).await {
-            Ok(forwarded) => Ok(forwarded),
-            Err(ForwardError::Failed(failure)) => Err(failure),
-            Err(ForwardError::InDoubt(doubt)) => {
-                self.retry_in_doubt(doubt, route, &outgoing, options).await
+    pub fn forward<'r>(
+        &'r self,
+        route: DatabaseRoute<'r>,
+        outgoing: Outgoing<'r>,
+        options: &'r RequestOptions,
+    ) -> BoxFuture<'r, Result<Forwarded, Failure>> {
+        Box::pin(async move {
+            if options.forwarded {
+                return Err(unavailable(
+                    "the request was forwarded once already, and this node cannot serve it either",
+                ));
             }
-        }
+            let Some(upstream) = route.upstream() else {
+                return Ok(Forwarded::NotRun(Err(unavailable("no primary is known"))));
+            };
+            match self.try_at(&upstream, route, &outgoing, options).await {
+                Ok(forwarded) => Ok(forwarded),
+                Err(ForwardError::Failed(failure)) => Err(failure),
+                Err(ForwardError::InDoubt(doubt)) => {
+                    self.retry_in_doubt(doubt, route, &outgoing, options).await
+                }
+            }
+        })
     }
 
     /// Sends `outgoing` to `upstream`, once.

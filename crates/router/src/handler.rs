@@ -40,14 +40,14 @@ impl DatabaseRoute<'_> {
         F: Future<Output = Result<A, Failure>> + Send,
         A: Into<Attempt<Response>>,
     {
-        let mut handler = Handler::<true> {
+        let handler = Handler::<true> {
             node: self.node(),
             head,
             body,
             effect,
             work: boxed(work),
         };
-        self.run(&mut handler, options).await?
+        run_at_leader(self, handler, options).await
     }
 
     /// Does `work`, which changes nothing, unless this node is not meant to hold the database. Then the leader answers.
@@ -93,6 +93,15 @@ impl DatabaseRoute<'_> {
             .await?;
         Ok((!leads.into_inner()).then_some(response))
     }
+}
+
+/// The future is boxed, so that the routing is compiled here and not in each crate that awaits it.
+fn run_at_leader<'r>(
+    route: DatabaseRoute<'r>,
+    mut handler: Handler<'r, true>,
+    options: &'r RequestOptions,
+) -> BoxFuture<'r, Result<Response, Failure>> {
+    Box::pin(async move { route.run(&mut handler, options).await? })
 }
 
 /// Erases the type of a handler's work, so that the routing is not compiled for each handler.

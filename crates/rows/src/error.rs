@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tidemark_protocol::PageNo;
+use tidemark_protocol::{Failure, PageNo};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
@@ -15,6 +15,9 @@ pub enum Error {
     Corrupt { page: PageNo, problem: &'static str },
     #[error("cannot read the definition of table {table}: {message}")]
     Layout { table: String, message: String },
+    /// The caller has no memory for a definition.
+    #[error(transparent)]
+    Refused(Box<Failure>),
     #[error("the receiver of the changes stopped")]
     Stopped,
 }

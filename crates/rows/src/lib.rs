@@ -35,7 +35,7 @@ mod renames;
 mod sabotage;
 mod schema;
 mod table_pair;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod testing;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidemark_protocol::layout::{Column, Layout};
 use tidemark_protocol::sql::{tokens, unquoted};
-use tidemark_protocol::{PAGE_SIZE, Value, ValueRef};
+use tidemark_protocol::{Failure, PAGE_SIZE, Value, ValueRef};
 
 use crate::change::Table;
 use crate::cursor::Rows;
@@ -21,6 +21,11 @@ pub(crate) const SCHEMA_ROOT: u32 = 1;
 pub trait Layouts: Send + Sync {
     /// Takes a table's name and text as `sqlite_schema` has them.
     fn layout(&self, name: &str, sql: &str) -> std::result::Result<Layout, String>;
+
+    /// Reserves the memory of a layout that the decoder will keep.
+    fn reserve(&self, _sql: &str, _layout: &Layout) -> std::result::Result<(), Failure> {
+        Ok(())
+    }
 }
 
 impl<F: Fn(&str, &str) -> std::result::Result<Layout, String> + Send + Sync> Layouts for F {
@@ -236,6 +241,8 @@ fn define(object: &Object, layouts: &dyn Layouts) -> Result<Table> {
     let (name, sql) = (object.name.clone(), object.sql.clone());
     let message = match layouts.layout(&name, &sql) {
         Ok(layout) if layout.key.iter().all(|at| *at < layout.columns.len()) => {
+            let reserved = layouts.reserve(&sql, &layout);
+            reserved.map_err(|failure| Error::Refused(Box::new(failure)))?;
             return Ok(Table { name, sql, layout });
         }
         Ok(_) => "its key is not among its columns".to_owned(),

@@ -10,7 +10,7 @@
 pub mod config;
 mod data_directory;
 mod file_handles;
-#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
 pub mod fuzzing;
 pub mod logging;
 mod metrics;

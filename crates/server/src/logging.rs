@@ -205,4 +205,21 @@ mod tests {
             assert_eq!(logged(text, log).join(" "), expected, "{text}");
         }
     }
+
+    #[test]
+    fn a_filter_for_the_gateway_selects_the_lines_of_its_apis() {
+        let log = || {
+            tracing::info!(target: "tidemark_d1::databases", "list");
+            tracing::info!(target: "tidemark_d1::transfer::import", "import");
+            tracing::info!(target: "tidemark_hrana::dump", "dump");
+            tracing::info!(target: "tidemark_live::apps::failure", "app");
+        };
+        for (text, expected) in [
+            ("tidemark_gateway", "list import dump app"),
+            ("tidemark_gateway::d1,tidemark_gateway=off", "list import"),
+            ("info,tidemark_gateway::hrana=off", "list import app"),
+        ] {
+            assert_eq!(logged(text, log).join(" "), expected, "{text}");
+        }
+    }
 }

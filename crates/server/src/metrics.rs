@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn each_pool_has_a_line_with_what_is_reserved() {
         let budget = Arc::new(Budget::default());
-        let _held = budget.answer_bytes.reserve_anyway(Holder::REQUEST, 7);
+        let _held = budget.answer_bytes.reserve_anyway(Holder::NODE, 7);
         let (mut registry, mut text) = (Registry::default(), String::new());
         let data = DiskPath::system(std::env::temp_dir());
         registry.register_collector(Box::new(ResourceCollector::new(

@@ -369,9 +369,14 @@ impl Setup<'_> {
         }
         Ok(tidemark_gateway::router(
             node,
-            gateway,
+            &gateway,
             environment.clone(),
             registry,
+            &[
+                tidemark_d1::start,
+                tidemark_hrana::start,
+                tidemark_live::start,
+            ],
         ))
     }
 

@@ -83,7 +83,7 @@ impl Pages for State<'_> {
     }
 
     fn reserve(&self, bytes: usize) -> io::Result<Box<dyn Any>> {
-        let Some(reserved) = self.memory.try_reserve(Holder::REQUEST, bytes) else {
+        let Some(reserved) = self.memory.try_reserve(Holder::NODE, bytes) else {
             self.error.set(Some(AnswerLimit::Memory.into()));
             return Err(io::ErrorKind::OutOfMemory.into());
         };

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use tidemark_catalogue::Catalogue;
 use tidemark_directory::Listing;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::DatabaseInfo;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Catalogue, CatalogueEntry, Failure, LocalId, PAGE_SIZE, Region};
+use tidemark_protocol::{CatalogueEntry, Failure, LocalId, PAGE_SIZE, Region};
 
 use super::CatalogueView;
 use super::pending_branch::is_pending;

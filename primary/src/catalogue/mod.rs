@@ -4,28 +4,22 @@
 //! databases that were deleted.
 
 mod database_info;
-pub(crate) mod erasures;
-pub(crate) mod last_positions;
 mod pending_branch;
-pub(crate) mod replicas;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use tidemark_cells::{integer, remove_setting, set_setting, statement, text};
+use tidemark_catalogue::deletions::{Deletion, DeletionReader};
+use tidemark_catalogue::{Catalogue, CatalogueReader, CatalogueReading, answers, replicas};
 use tidemark_consensus::ManifestFile;
 use tidemark_directory::Directory;
 use tidemark_engine::{Control, Database, ReadError};
 use tidemark_history::Archive;
 use tidemark_host::Deadline;
-use tidemark_protocol::attributes::Attributes;
-use tidemark_protocol::catalogue::{
-    ATTRIBUTES, CatalogueReader, CatalogueReading, Deletion, DeletionReader, SIZE_LIMIT,
-};
 use tidemark_protocol::render::{RowCollector, RowShape};
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Rights,
-    Seq, Statement, Term, Value,
+    DatabaseId, Execute, Failure, FailureKind, LocalId, NodeId, Position, RequestId, Rights, Seq,
+    Statement, Term, Value,
 };
 use tidemark_replication::Shipper;
 use tokio::sync::{OnceCell, watch};
@@ -41,24 +35,6 @@ pub(crate) use self::pending_branch::is_pending;
 
 /// Time for one write to the catalogue.
 pub(crate) const CATALOGUE_DEADLINE: Duration = Duration::from_secs(10);
-
-/// Returns the statement that gives a listed database a size limit of its own, or takes that away.
-pub(crate) fn set_size_limit(database: LocalId, limit: Option<u64>) -> Statement {
-    let set = "INSERT OR REPLACE INTO settings(key, value) SELECT ? || uuid, ? FROM databases WHERE uuid = ?";
-    match limit {
-        Some(bytes) => statement(set, [text(SIZE_LIMIT), integer(bytes), text(database)]),
-        None => remove_setting(SIZE_LIMIT, database),
-    }
-}
-
-/// Returns the statement that gives a listed database these attributes, unless it has some.
-pub(crate) fn add_attributes(database: LocalId, attributes: &Attributes) -> Statement {
-    let add = "INSERT OR IGNORE INTO settings(key, value) SELECT ? || uuid, ? FROM databases WHERE uuid = ?";
-    statement(
-        add,
-        [text(ATTRIBUTES), text(attributes.to_json()), text(database)],
-    )
-}
 
 /// The effect of a newer catalogue.
 struct Adopted {
@@ -157,7 +133,7 @@ impl CatalogueView {
             ..Execute::new(call, database.uuid_if_first(), statements)
         };
         let written = handle.write(request, Seq::ZERO, term, deadline).await;
-        written.map_err(tidemark_cells::answers::reword)
+        written.map_err(answers::reword)
     }
 
     /// Reads the catalogue after a write. If that fails, the write is still committed, and a retry with its id finds it.
@@ -354,6 +330,15 @@ pub(crate) fn read_deletions(
     });
     let reader = read.map_err(PrimaryError::catalogue)?;
     reader.finish().map_err(PrimaryError::catalogue)
+}
+
+/// Whether the table `replicas` is known to have this replica. A table that is missing or unreadable does not.
+///
+/// It reads on the caller's thread, so that a replica can connect while tenants keep all SQL threads busy.
+pub(crate) async fn has_replica(databases: &Arc<Databases>, node: NodeId) -> bool {
+    let select = replicas::find(node);
+    let catalogue = databases.handle(LocalId::CATALOGUE).await;
+    catalogue.is_ok_and(|it| read_rows(it.database(), select).is_ok_and(|rows| !rows.is_empty()))
 }
 
 /// Reads a whole catalogue. Blocks.

@@ -4,8 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_catalogue::Catalogue;
 use tidemark_host::Deadline;
-use tidemark_protocol::{Catalogue, DatabaseId, Failure};
+use tidemark_protocol::{DatabaseId, Failure};
 use tokio::time::{Instant, timeout_at};
 
 use super::CatalogueView;

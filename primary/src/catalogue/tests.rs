@@ -2,10 +2,10 @@
 
 #![allow(clippy::unwrap_used)]
 
+use tidemark_catalogue::{statement, text};
 use tidemark_protocol::CellId;
 use tidemark_protocol::catalogue::Hidden;
 
-use super::{statement, text};
 use crate::testing::start_with_database;
 
 /// See `docs/internals/moves.md`.

@@ -7,12 +7,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use prometheus_client::registry::Registry;
-use tidemark_cells::{Cluster, ClusterConfig, OwnCell, Voter, Written};
+use tidemark_catalogue::{Catalogue, Tables, Written};
+use tidemark_cells::{Cluster, ClusterConfig, OwnCell, Voter};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{
-    Catalogue, Failure, LocalId, NodeId, Position, RequestId, Statement, Term, Value,
-};
+use tidemark_protocol::{Failure, LocalId, NodeId, Position, RequestId, Statement, Term, Value};
 use tokio::sync::watch;
 
 use crate::catalogue::{CATALOGUE_DEADLINE, CatalogueView, read_rows};
@@ -44,28 +43,9 @@ pub(crate) fn cluster(
 }
 
 #[async_trait]
-impl Voter for CatalogueView {
-    fn term(&self) -> watch::Receiver<Option<Term>> {
-        self.tracker.serving.subscribe()
-    }
-
-    fn other_leader(&self) -> Option<(NodeId, String)> {
-        let leader = self.tracker.other_leader()?;
-        Some((leader.node, leader.address))
-    }
-
-    async fn confirm(&self, term: Term, deadline: Deadline) -> bool {
-        let consensus = &self.tracker.consensus;
-        let confirmed = consensus.confirm_by_lease(deadline.remaining()).await;
-        confirmed.is_ok() && consensus.fence().holds(term)
-    }
-
+impl Tables for CatalogueView {
     fn catalogue(&self) -> Option<Arc<Catalogue>> {
         self.get()
-    }
-
-    fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {
-        self.position.subscribe()
     }
 
     async fn read(&self, database: LocalId, query: Statement) -> Result<Vec<Vec<Value>>, Failure> {
@@ -90,5 +70,27 @@ impl Voter for CatalogueView {
             wrote: written.wrote,
             repeated: written.repeated,
         })
+    }
+}
+
+#[async_trait]
+impl Voter for CatalogueView {
+    fn term(&self) -> watch::Receiver<Option<Term>> {
+        self.tracker.serving.subscribe()
+    }
+
+    fn other_leader(&self) -> Option<(NodeId, String)> {
+        let leader = self.tracker.other_leader()?;
+        Some((leader.node, leader.address))
+    }
+
+    async fn confirm(&self, term: Term, deadline: Deadline) -> bool {
+        let consensus = &self.tracker.consensus;
+        let confirmed = consensus.confirm_by_lease(deadline.remaining()).await;
+        confirmed.is_ok() && consensus.fence().holds(term)
+    }
+
+    fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {
+        self.position.subscribe()
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use tidemark_catalogue::replicas::{self, ReplicaRecord};
 use tidemark_cells::OwnDatabases;
 use tidemark_host::Deadline;
 use tidemark_moves::Moves;
@@ -11,9 +12,7 @@ use tidemark_protocol::cluster::{Unlisted, UnlistedCause};
 use tidemark_protocol::placement::{CellEntry, MoveAction, MoveStatus};
 use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Regions, Statement};
 
-use crate::catalogue::replicas;
 use crate::history::PastStates;
-use crate::replica_record::ReplicaRecord;
 
 type Work = BoxFuture<'static, Result<(), Failure>>;
 

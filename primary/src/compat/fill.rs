@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tidemark_catalogue::Catalogue;
 use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::contract::LONG_WORK_MAX;
-use tidemark_protocol::{Catalogue, Failure, LocalId};
+use tidemark_protocol::{Failure, LocalId};
 use tokio::time::sleep;
 
 use crate::failures::not_leading;

@@ -39,7 +39,6 @@ pub(crate) use self::install::{ImageServer, Installer};
 pub(crate) use self::repair::Repairer;
 
 pub use self::error::DatabasesError;
-#[cfg(feature = "fuzzing")]
 pub(crate) use self::install::fuzzing;
 
 /// How long a replacement or a removal waits for readers, which have their own deadlines.
@@ -278,10 +277,10 @@ impl Databases {
         let handle = match self.get(database) {
             Some(handle) => handle,
             None => {
-                let files = self.reserve_files(database).await.or_else(|| {
-                    self.budget()
-                        .try_reserve_last_to_open(Holder::REQUEST.of(database))
-                });
+                let files = self
+                    .reserve_files(database)
+                    .await
+                    .or_else(|| self.budget().try_reserve_last_to_open(Holder::of(database)));
                 if files.is_none() && self.peek(database).is_none() {
                     let text = "this node has no file handles or no memory to open the database: try again, or raise its limit of open files";
                     return Err(Failure::overloaded(text));

@@ -17,11 +17,12 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_cells::answers::{KEPT_MS, LastWrites};
+use tidemark_catalogue::Catalogue;
+use tidemark_catalogue::answers::{KEPT_MS, LastWrites};
 use tidemark_consensus::{Manifest, unreadable_requests};
 use tidemark_engine::{genesis_position, is_open};
 use tidemark_host::{DiskPath, if_there, poll_until};
-use tidemark_protocol::catalogue::{Catalogue, Hidden};
+use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::{Failure, LocalId};
 use tokio::task::JoinHandle;
 

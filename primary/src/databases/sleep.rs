@@ -85,7 +85,7 @@ impl Databases {
         if is_open() {
             return None;
         }
-        let holder = Holder::REQUEST.of(database);
+        let holder = Holder::of(database);
         Box::pin(self.budget().reserve_to_open(holder, is_open)).await
     }
 

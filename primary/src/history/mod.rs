@@ -11,8 +11,9 @@ use async_trait::async_trait;
 use axum::Router;
 use axum::http::HeaderMap;
 use prometheus_client::registry::Registry;
+use tidemark_catalogue::erasures;
+use tidemark_catalogue::moves::{self, RowState};
 use tidemark_cells::Voter as _;
-use tidemark_cells::moves_table::{self, RowState};
 use tidemark_consensus::{LogIndex, MemberStatus};
 use tidemark_engine::{Database, OpenDatabase};
 use tidemark_history::{Archive, ArchiveConfig, Databases, Peer, backup};
@@ -23,7 +24,6 @@ use tidemark_protocol::{Failure, FailureKind, LocalId, Position};
 use tokio_util::sync::CancellationToken;
 
 use self::past_states::copy_routes;
-use crate::catalogue::erasures;
 use crate::config::PrimaryConfig;
 use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
@@ -149,7 +149,7 @@ impl Databases for PastStates {
         if database == LocalId::CATALOGUE || self.databases.has(database) {
             return Ok(true);
         }
-        if erasures::newest_number(&self.catalogue, &[database])
+        if erasures::newest_number(&*self.catalogue, &[database])
             .await?
             .is_some()
         {
@@ -188,7 +188,7 @@ impl Databases for PastStates {
     }
 
     async fn is_cancelled_copy(&self, database: LocalId) -> bool {
-        let attempt = moves_table::attempt(&*self.catalogue, database).await;
+        let attempt = moves::attempt(&*self.catalogue, database).await;
         matches!(attempt, Ok(Some(row)) if row.state == RowState::Dropped)
     }
 }

@@ -11,16 +11,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, History, State};
+use tidemark_catalogue::Catalogue;
+use tidemark_catalogue::deletions::Deletion;
 use tidemark_consensus::{Consensus, RpcServer};
 use tidemark_history::{Archive, Gap, HistoryError, PastPages, PastState};
 use tidemark_host::{Deadline, SteadyClock};
 use tidemark_moves::past::{CellHistory as _, FoundState, Search};
-use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, Catalogue, CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId,
-    Position, ShortBookmark, with_causes,
+    Bookmark, BookmarkKey, CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Position,
+    ShortBookmark, with_causes,
 };
 
 use crate::catalogue::CatalogueView;

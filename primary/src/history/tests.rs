@@ -93,7 +93,7 @@ async fn deletion_is_refused_until_the_image_after_a_gap_is_written() {
     .await
     .unwrap();
     let images = &primary.databases.context.environment.budget.history_images;
-    let reserve = || images.try_reserve(Holder::BACKGROUND, 1);
+    let reserve = || images.try_reserve(Holder::NODE, 1);
     let other_images = Vec::from_iter(std::iter::from_fn(reserve));
     archive(&primary).resume().await;
     let uuid = handle.uuid();

@@ -1,31 +1,17 @@
 //! Deletes and edits databases, and revokes tokens. Each is a write to the catalogue, and is retried like any write.
 
-use tidemark_cells::answers::{self, AnswerRow};
-use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
-use tidemark_protocol::attributes::Attributes;
-use tidemark_protocol::catalogue::{ATTRIBUTES, ORIGIN, REVOKED};
+use tidemark_catalogue::answers::{self, AnswerRow};
+use tidemark_catalogue::databases::{self, require_owned};
+use tidemark_catalogue::settings::{self, ORIGIN, is_unmet, remove_setting, set_size_limit};
+use tidemark_catalogue::untold::note_deleted_by;
 use tidemark_protocol::node::{
     DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
 };
-use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Statement, Value};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Statement};
 
 use super::Leader;
-use crate::catalogue::{
-    add_attributes, describe, integer, remove_setting, set_size_limit, statement, text,
-};
+use crate::catalogue::describe;
 use crate::pipeline::WriteResult;
-
-/// Expired tokens are refused without a record.
-const FORGET_EXPIRED: &str =
-    "DELETE FROM settings WHERE substr(key, 1, ?) = ? AND value BETWEEN 1 AND ?";
-/// A revocation never becomes shorter, so a late retry cannot undo a later one. 0 stands for a token that never expires.
-const REVOKE: &str = "INSERT INTO settings(key, value) VALUES (?, ?) ON CONFLICT(key) DO UPDATE \
-    SET value = excluded.value WHERE value <> 0 AND (excluded.value = 0 OR excluded.value > value)";
-
-/// Each edit works on the stored value, so two at the same time both count.
-const RESTRICT: &str = "UPDATE settings SET value = json_set(value, \
-    '$.access', iif(?1 IS NULL OR coalesce(value ->> 'access', 'full') IS ?2, coalesce(value ->> 'access', 'full'), ?1), \
-    '$.token_generation', coalesce(value ->> 'token_generation', 0) + ?3) WHERE key = ?4";
 
 impl Leader<'_> {
     pub(crate) async fn delete(
@@ -53,7 +39,7 @@ impl Leader<'_> {
             None => true,
         };
         let writes = self.databases.last_writes(database).await?;
-        let delete = statement("DELETE FROM databases WHERE uuid = ?", [text(database)]);
+        let delete = databases::delete(database);
         // An undeletion by name takes the latest deletion. So they keep their order, even if the clocks disagree.
         let now_ms = self.now_ms();
         let deleted_ms = last_deletion_ms.map_or(now_ms, |last| now_ms.max(last + 1));
@@ -105,11 +91,7 @@ impl Leader<'_> {
         };
         if edit != EditDatabase::default() {
             // Nodes read a size limit and attributes again only if the database's row was updated.
-            let sql = "UPDATE databases SET replicated = coalesce(?, replicated) WHERE uuid = ?";
-            let replicated = edit
-                .replicated
-                .map_or(Value::Null, |it| Value::Integer(it.into()));
-            let mut statements = vec![statement(sql, [replicated, text(database)])];
+            let mut statements = vec![databases::set_replicated(database, edit.replicated)];
             info.replicated = edit.replicated.unwrap_or(info.replicated);
             if let Some(SizeLimit(limit)) = edit.size_limit {
                 info.size_limit = limit;
@@ -122,14 +104,7 @@ impl Leader<'_> {
                     .filter(|_| edit.unless_access != Some(restrictions.access));
                 restrictions.access = wanted.unwrap_or(restrictions.access);
                 restrictions.token_generation += u32::from(edit.rotates_tokens);
-                let [access, unless] = [edit.access, edit.unless_access]
-                    .map(|it| it.map_or(Value::Null, |it| text(it.name())));
-                let (rotations, key) = (
-                    integer(edit.rotates_tokens.into()),
-                    format!("{ATTRIBUTES}{database}"),
-                );
-                statements.push(add_attributes(database, &Attributes::default()));
-                statements.push(statement(RESTRICT, [access, unless, rotations, text(key)]));
+                statements.extend(settings::restrict(database, &edit));
             }
             statements.extend(self.record_answer(request, &entry, &Outcome::Edited(info.clone())));
             self.write_if_owned((database, uuid), statements, request)
@@ -173,12 +148,8 @@ impl Leader<'_> {
             );
             return Err(Failure::bad_request(text));
         }
-        let length = Value::Integer(i64::try_from(REVOKED.len()).expect("a few bytes"));
-        let expired = integer(self.context.environment.clock.expiry_ms() / 1000);
-        let forget = statement(FORGET_EXPIRED, [length, text(REVOKED), expired]);
-        let key = text(format!("{REVOKED}{}", token.id));
-        let revoke = statement(REVOKE, [key, integer(token.expires.unwrap_or(0))]);
-        self.write_catalogue(vec![forget, revoke], None).await?;
+        let revoke = settings::revoke(&token, self.context.environment.clock.expiry_ms());
+        self.write_catalogue(revoke, None).await?;
         self.catalogue.refresh_after_write().await
     }
 }
@@ -186,6 +157,7 @@ impl Leader<'_> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use tidemark_catalogue::{statement, text};
     use tidemark_protocol::catalogue::Hidden;
     use tidemark_protocol::placement::CellId;
 

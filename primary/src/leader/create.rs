@@ -18,23 +18,22 @@
 mod copies;
 
 use tidemark_archive::Link;
+use tidemark_catalogue::settings::{FORMER, Former, ORIGIN, set_setting};
+use tidemark_catalogue::{databases, erasures, no_op};
 use tidemark_cells::{Claimed, name_exists};
 use tidemark_history::PastPages;
 use tidemark_host::{Deadline, timestamp};
 use tidemark_protocol::attributes::Attributes;
-use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin, SIZE_LIMIT};
+use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Outcome};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, RequestId, Seq,
-    Statement, Value,
+    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, RequestId, Seq, Statement,
 };
 use tokio::sync::RwLockReadGuard;
 
 use super::{Leader, LeaderResources};
-use crate::catalogue::{
-    add_attributes, describe, erasures, set_setting, set_size_limit, statement, text,
-};
+use crate::catalogue::describe;
 use crate::failures::{not_leading, within};
 use crate::history::present_not_kept;
 use crate::standstill::{for_commit, while_moving};
@@ -180,26 +179,7 @@ impl<'a> Leader<'a> {
         };
         let region = self.membership.region_of_leader();
         let created = describe(&*self.catalogue.require()?, &entry, region);
-        let sql = "INSERT INTO databases(uuid, name, created_at, primary_location_hint, \
-                   jurisdiction, replicated) VALUES (?, ?, ?, ?, ?, ?)";
-        let hint = entry.primary_location_hint.as_ref();
-        let row = [
-            text(id),
-            text(&entry.name),
-            text(&entry.created_at),
-            hint.map_or(Value::Null, text),
-            entry.jurisdiction.as_ref().map_or(Value::Null, text),
-            Value::Integer(entry.replicated.into()),
-        ];
-        let mut statements = vec![statement(sql, row)];
-        statements.extend(
-            entry
-                .size_limit
-                .map(|bytes| set_size_limit(id, Some(bytes))),
-        );
-        if !entry.attributes.is_empty() {
-            statements.push(add_attributes(id, &entry.attributes));
-        }
+        let mut statements = databases::insert(&entry);
         statements.extend(origin.map(|origin| set_setting(ORIGIN, id, origin)));
         let listed = self.commit_name(&entry, created, statements, request).await;
         drop(placement);
@@ -248,7 +228,7 @@ impl<'a> Leader<'a> {
     async fn was_written(&self, name: &str, request: Option<RequestId>) -> Result<bool, Failure> {
         let holder = self.catalogue.require()?.find(name).map(|it| it.moves);
         // This writes nothing. So if the result says that it wrote, that was the earlier try.
-        let probe = vec![statement("SELECT 1", [])];
+        let probe = vec![no_op()];
         if request.is_some() && self.write_catalogue(probe, request).await?.wrote {
             self.catalogue.refresh_after_write().await?;
             return Ok(true);
@@ -371,8 +351,7 @@ impl<'a> Leader<'a> {
             ..self.measured(&entry).await?
         };
         statements.append(&mut reserved.inherited);
-        let sql = "UPDATE databases SET name = ?, created_at = ? WHERE uuid = ?";
-        statements.insert(0, statement(sql, [text(name), text(now), text(database)]));
+        statements.insert(0, databases::finish(database, name, now));
         let created = self
             .commit_name(&entry, created, statements, request)
             .await?;
@@ -466,7 +445,7 @@ impl<'a> Leader<'a> {
     /// Step 1, for a copy of another database. An erasure of that one either fails this, or finds the copy listed.
     async fn list_copy(&self, new: &NewDatabase) -> Result<Creation<'a>, Failure> {
         let creation = self.list_unfinished(&new.create).await?;
-        erasures::refuse_erased(&self.catalogue, new.source).await?;
+        erasures::refuse_erased(&*self.catalogue, new.source).await?;
         Ok(creation)
     }
 
@@ -524,15 +503,8 @@ impl<'a> Leader<'a> {
             if self.creating.lock().contains(&database) {
                 continue;
             }
-            // The name must match too, because the write that names the database may still be in flight.
-            let sql = "DELETE FROM databases WHERE uuid = ? AND name = ?";
-            let delete = statement(sql, [text(database), text(&entry.name)]);
-            let sql = "DELETE FROM settings WHERE key = ? AND NOT EXISTS (SELECT 1 FROM databases WHERE uuid = ?)";
-            let forget = statement(
-                sql,
-                [text(format!("{SIZE_LIMIT}{database}")), text(database)],
-            );
-            if let Err(error) = self.write_catalogue(vec![delete, forget], None).await {
+            let delete = databases::delete_unfinished(entry);
+            if let Err(error) = self.write_catalogue(delete, None).await {
                 tracing::warn!(%database, name, %error, "a database that was never finished remains");
             } else {
                 tracing::info!(%database, name, "a database that was never finished is removed");

@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidemark_archive::History;
-use tidemark_cells::GenerationRange;
+use tidemark_catalogue::registry::GenerationRange;
+use tidemark_catalogue::settings::{EMBEDDED, set_setting};
 use tidemark_engine::{EngineError, Snapshot};
 use tidemark_host::Deadline;
-use tidemark_host::budget::Holder;
-use tidemark_protocol::catalogue::EMBEDDED;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Generations, Pulled, Wanted};
 use tidemark_protocol::{
@@ -27,7 +26,6 @@ use tidemark_replication::After;
 use tidemark_replication::embedded::{PageLog, Reply, first_generation};
 
 use super::Leader;
-use crate::catalogue::set_setting;
 use crate::failures::{not_leading, storage_failure};
 use crate::pipeline::DatabaseHandle;
 
@@ -88,7 +86,7 @@ impl Leader<'_> {
         let may_be_large = matches!(wanted, Wanted::File { .. } | Wanted::Frames { from: 1, .. });
         let _permit = if may_be_large {
             let copies = &self.context.environment.budget.embedded_copies;
-            Some(copies.reserve(Holder::REQUEST.of(database), 1).await)
+            Some(copies.reserve(1).await)
         } else {
             None
         };

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidemark_catalogue::erasures::{self, Record, State};
 use tidemark_host::Deadline;
 use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId};
@@ -24,7 +25,6 @@ use tokio::time::sleep;
 
 use self::family::Family;
 use super::Leader;
-use crate::catalogue::erasures::{self, Record, State};
 
 /// The leaders of other cells take a [`Question`] here.
 pub(crate) const CELL_PATH: &str = "/tidemark/v1/cell/erasure";

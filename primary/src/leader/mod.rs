@@ -32,12 +32,11 @@ use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidemark_catalogue::Catalogue;
 use tidemark_cells::Cluster;
 use tidemark_consensus::{ConfirmError, Consensus};
 use tidemark_host::Deadline;
-use tidemark_protocol::{
-    Catalogue, DatabaseId, Failure, FailureKind, LocalId, RequestId, Statement, Term,
-};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, RequestId, Statement, Term};
 use tidemark_replication::Shipper;
 use tidemark_replication::embedded::EmbeddedReplicas;
 use tokio::sync::Notify;

@@ -10,14 +10,14 @@
 
 use std::time::Duration;
 
+use tidemark_catalogue::Catalogue;
+use tidemark_catalogue::epoch_ends::{AncestryQuery, lost_bookmark};
 use tidemark_engine::ReadError;
 use tidemark_host::Deadline;
 use tidemark_moves::past::Search;
-use tidemark_protocol::catalogue::{AncestryQuery, lost_bookmark};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
-    Catalogue, Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Right,
-    Rules, Seq,
+    Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Right, Rules, Seq,
 };
 use tidemark_replication::read::{Comparison, compare};
 use tidemark_replication::stream::Lineage;

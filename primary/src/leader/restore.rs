@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tidemark_catalogue::Catalogue;
 use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
 use tidemark_moves::past::{FoundState, Search};
@@ -10,9 +11,7 @@ use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Preview, Restored,
 };
-use tidemark_protocol::{
-    Bookmark, Call, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind,
-};
+use tidemark_protocol::{Bookmark, Call, DatabaseId, Execute, Exported, Failure, FailureKind};
 use tidemark_replication::read::export_failure;
 use tidemark_watch::{CompareError, differences};
 

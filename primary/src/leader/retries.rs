@@ -1,7 +1,7 @@
 //! Recognizes the retries that a database's own request table cannot: those of operations on a whole database, and those of
 //! writes whose database was deleted since. Both are in the catalogue's table of [`answers`].
 
-use tidemark_cells::answers::{self, AnswerRow, EarlierWrites};
+use tidemark_catalogue::answers::{self, AnswerRow, EarlierWrites};
 use tidemark_host::timestamp;
 use tidemark_protocol::node::Outcome;
 use tidemark_protocol::{CatalogueEntry, Failure, RequestId, Statement};

@@ -9,11 +9,11 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
-use tidemark_protocol::catalogue::{BOOKMARK_KEY, CHANGES_SCHEMA, PRIMARY_REGION, SCHEMA};
-use tidemark_protocol::{BookmarkKey, Epoch, Failure, LocalId, Seq, Statement, Term, Value};
+use tidemark_catalogue::changes::CHANGES_SCHEMA;
+use tidemark_catalogue::{first_schema, replicas, settings, statement};
+use tidemark_protocol::{BookmarkKey, Epoch, Failure, LocalId, Seq, Statement, Term};
 
 use super::{Leader, LeaderResources};
-use crate::catalogue::{statement, text};
 use crate::error::PrimaryError;
 use crate::failures::not_leading;
 use crate::recovered_cell::{ENDS_FILE, RESTORED_FILE, read_ends, record_ends};
@@ -92,12 +92,11 @@ impl Leader<'_> {
                 Vec::new(),
             ),
         };
-        let key = Value::Blob(key.to_bytes().to_vec());
-        let insert = "INSERT INTO settings(key, value) VALUES (?, ?), (?, ?)";
-        let region = text(&self.config.region);
-        let settings = [text(BOOKMARK_KEY), key, text(PRIMARY_REGION), region];
-        let mut statements = vec![statement(SCHEMA, []), statement(insert, settings)];
-        statements.push(crate::catalogue::replicas::declare_complete(Epoch::FIRST));
+        let mut statements = vec![
+            statement(&first_schema(), []),
+            settings::initialize(key, &self.config.region),
+        ];
+        statements.push(replicas::declare_complete(Epoch::FIRST));
         statements.extend(self.membership.first_record().await);
         statements.extend(of_cells);
         self.record(statements).await

@@ -6,14 +6,15 @@
 
 use std::sync::Arc;
 
+use tidemark_catalogue::Catalogue;
+use tidemark_catalogue::settings::{FORMER, Former, ORIGIN, remove_setting, set_setting};
 use tidemark_host::Deadline;
-use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
+use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{Call, Catalogue, DatabaseId, Failure, RequestId, Statement};
+use tidemark_protocol::{Call, DatabaseId, Failure, RequestId, Statement};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
-use crate::catalogue::{remove_setting, set_setting};
 use crate::failures::within;
 use crate::standstill::one_step;
 
@@ -128,9 +129,9 @@ mod tests {
 
     use std::time::Duration;
 
-    use tidemark_cells::{Voter, statement, text};
+    use tidemark_catalogue::deletions::Deletion;
+    use tidemark_catalogue::{Tables, statement, text};
     use tidemark_host::TempDir;
-    use tidemark_protocol::catalogue::Deletion;
     use tidemark_protocol::{LocalId, Term};
 
     use super::*;
@@ -184,7 +185,7 @@ mod tests {
         }
         let forget = statement("DELETE FROM deletions WHERE uuid <> ?", [text(uuid)]);
         let catalogue = LocalId::CATALOGUE;
-        let written = Voter::write(&*primary.catalogue, term, catalogue, vec![forget], None);
+        let written = Tables::write(&*primary.catalogue, term, catalogue, vec![forget], None);
         written.await.unwrap();
         assert!(primary.undelete(uuid).await.unwrap().may_lack_writes);
         primary.stop().await;
@@ -199,7 +200,7 @@ mod tests {
         let term = serving_after(&primary, Term(0)).await;
         let commit = async |statements| {
             let catalogue = LocalId::CATALOGUE;
-            let written = Voter::write(&*primary.catalogue, term, catalogue, statements, None);
+            let written = Tables::write(&*primary.catalogue, term, catalogue, statements, None);
             written.await.unwrap();
         };
         // This undeletes a database, deletes it again, and returns its new UUID and whether there was a warning.

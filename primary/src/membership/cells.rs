@@ -1,9 +1,9 @@
 //! This cell among others: its members as the home lists them, and the checks before a cell or a voter joins.
 
 use async_trait::async_trait;
+use tidemark_catalogue::deletions::Deletion;
 use tidemark_cells::{Cluster, OwnCell, REHEARSAL};
 use tidemark_directory::Listing;
-use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::cell::{CellMember, CellRefusal, CellRefusalCode, JoinRequest};
 use tidemark_protocol::placement::{CellId, CellVoter};
 use tidemark_protocol::{BookmarkKey, Failure, FailureKind, LocalId, Statement, Term};

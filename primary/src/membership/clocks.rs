@@ -6,23 +6,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_catalogue::settings;
 use tidemark_host::{ClockSample, ClockState};
-use tidemark_protocol::catalogue::CLOCK_STEP;
 use tidemark_protocol::cell::CellIntroduction;
 use tidemark_protocol::env::Clock as _;
 use tokio::time::sleep;
 
 use super::Membership;
-use crate::catalogue::{integer, statement, text};
 use crate::clock_file;
 
 /// The time between two checks for something to store or record.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-
-/// `0` is the character after `/`.
-const FORGET_STEPS: &str = "DELETE FROM settings WHERE key >= 'clock_step/' AND key < 'clock_step0' \
-                            AND max(value ->> 'from_ms', value ->> 'to_ms') < ?";
-const RECORD_STEP: &str = "INSERT OR REPLACE INTO settings(key, value) VALUES (?, ?)";
 
 impl Membership {
     /// Compares clocks with the members that were asked at `asked_ms`. Each answer comes with the time at which it arrived. Both
@@ -115,14 +109,7 @@ impl Membership {
         let kept = self.config.history.saturating_add(crate::config::HISTORY);
         let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
         let horizon_ms = self.clock.expiry_ms().saturating_sub(kept_ms);
-        let mut statements = vec![statement(FORGET_STEPS, [integer(horizon_ms)])];
-        statements.extend(steps.iter().map(|step| {
-            let key = format!(
-                "{CLOCK_STEP}{}-{}-{}",
-                step.since_ms, step.from_ms, step.to_ms
-            );
-            statement(RECORD_STEP, [text(key), text(serde_json::json!(step))])
-        }));
+        let statements = settings::record_clock_steps(&steps, horizon_ms);
         if let Err(error) = self.write_record(statements, term).await {
             tracing::debug!(%error, "a step of the time is not on record yet");
         }

@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_catalogue::members::set_region;
 use tidemark_consensus::MemberStatus;
 use tidemark_protocol::cell::{
     CellIntroduction, CellLocation, CellRefusal, CellRefusalCode, JoinRequest,
@@ -28,7 +29,6 @@ use tokio::sync::RwLockReadGuard;
 use tokio::time::sleep;
 
 use super::Membership;
-use super::members_table::set_region;
 use crate::error::MembershipError;
 
 /// The time between two probes. It is far shorter than a connection is kept.

@@ -4,29 +4,13 @@
 //! the first members together with the catalogue. Later, a row is written before the node enters the membership, and
 //! `left_at` before it leaves. A member's region is a setting ([`super::jurisdictions`]).
 
+use tidemark_catalogue::Catalogue;
+use tidemark_catalogue::members::{self, set_region};
 use tidemark_host::timestamp;
-use tidemark_protocol::catalogue::REGION;
 use tidemark_protocol::cell::{CellRefusal, CellRefusalCode, JoinRequest};
-use tidemark_protocol::{Catalogue, Failure, Incarnation, NodeId, Region, Statement, Term};
+use tidemark_protocol::{Failure, NodeId, Statement, Term};
 
 use super::Membership;
-use crate::catalogue::{set_setting, statement, text};
-
-const INSERT: &str = "INSERT INTO members(node, incarnation, url, joined_at) VALUES (?, ?, ?, ?)";
-const LEAVE: &str =
-    "UPDATE members SET left_at = coalesce(left_at, ?) WHERE node = ? AND left_at IS NULL";
-
-const LEAVE_ALL: &str = "UPDATE members SET left_at = coalesce(left_at, ?) WHERE node <> ?";
-const REPLACE: &str =
-    "INSERT OR REPLACE INTO members(node, incarnation, url, joined_at) VALUES (?, ?, ?, ?)";
-
-fn insert(sql: &str, node: NodeId, incarnation: Incarnation, url: &str, now: &str) -> Statement {
-    statement(sql, [text(node), text(incarnation), text(url), text(now)])
-}
-
-pub(super) fn set_region(member: Incarnation, region: &Region) -> Statement {
-    set_setting(REGION, member, region)
-}
 
 impl Membership {
     /// The statements that record the members of a new cell, and their regions.
@@ -34,7 +18,7 @@ impl Membership {
         let (now, mut statements) = (self.timestamp(), Vec::new());
         for member in self.consensus.members().members {
             let (node, url) = (member.node, &member.address);
-            statements.push(insert(INSERT, node, member.incarnation, url, &now));
+            statements.push(members::join(node, member.incarnation, url, &now));
         }
         self.probe_members().await;
         statements.extend(self.regions_to_record());
@@ -74,7 +58,7 @@ impl Membership {
             },
             None => {
                 let now = self.timestamp();
-                let row = insert(INSERT, node, request.incarnation, &request.url, &now);
+                let row = members::join(node, request.incarnation, &request.url, &now);
                 statements.push(row);
                 self.write_record(statements, term).await
             }
@@ -84,15 +68,13 @@ impl Membership {
     /// The statements that record this node as the only member.
     pub(crate) fn record_alone(&self) -> Vec<Statement> {
         let (now, (node, member)) = (self.timestamp(), self.config.this_member());
-        vec![
-            statement(LEAVE_ALL, [text(&now), text(node)]),
-            insert(REPLACE, node, member.incarnation, &member.address, &now),
-            set_region(member.incarnation, &self.config.region),
-        ]
+        let mut statements = members::replace_all(node, member.incarnation, &member.address, &now);
+        statements.push(set_region(member.incarnation, &self.config.region));
+        statements
     }
 
     pub(super) async fn record_leave(&self, node: NodeId, term: Term) -> Result<(), CellRefusal> {
-        let leave = statement(LEAVE, [text(self.timestamp()), text(node)]);
+        let leave = members::leave(node, &self.timestamp());
         self.write_record(vec![leave], term).await
     }
 

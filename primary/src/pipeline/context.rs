@@ -3,10 +3,11 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
+use tidemark_catalogue::Catalogue;
 use tidemark_consensus::Consensus;
 use tidemark_host::{Environment, on_thread};
 use tidemark_protocol::render::{AnswerBounds, ServedBy};
-use tidemark_protocol::{Catalogue, Failure, Term};
+use tidemark_protocol::{Failure, Term};
 use tidemark_replication::Feed;
 use tidemark_replication::read::Readers;
 use tokio::runtime::Handle;

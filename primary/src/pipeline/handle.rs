@@ -10,17 +10,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
-use tidemark_cells::answers::EarlierWrites;
+use tidemark_catalogue::answers::EarlierWrites;
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Database, EngineError, Opened, SqlFile};
 use tidemark_history::PastPages;
-use tidemark_host::budget::{Holder, Permit};
+use tidemark_host::budget::Permit;
 use tidemark_host::{Deadline, DiskPath, PostError, Strand, eager, poll_until};
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Failure, FailureKind, LocalId,
+    Bookmark, BookmarkKey, Cause, DatabaseId, Delivered, Execute, Failure, FailureKind, LocalId,
     PAGE_SIZE, PageNo, Position, RequestId, Rights, Seq, Statement, Term, Transaction,
 };
 use tokio::sync::futures::Notified;
@@ -291,7 +291,7 @@ impl DatabaseHandle {
             let text = format!(
                 "the write did not begin within its deadline of {limit:?}: other writes or an open transaction came before it"
             );
-            Failure::new(FailureKind::Deadline, text)
+            Failure::new(FailureKind::Deadline, text).caused_by(Cause::WriterBusy)
         };
         if self.context.environment.budget.is_short_of_requests() && self.has_long_queue() {
             return Err(overloaded());
@@ -374,11 +374,10 @@ impl DatabaseHandle {
     /// apply, and never wait for the state machine, so this cannot deadlock.
     pub(crate) async fn enqueue_committed(&self, transaction: Transaction) {
         let memory = &self.context.environment.budget.committed_bytes;
-        let holder = Holder::COMMIT.of(self.id());
-        let reservation = match memory.try_reserve(holder, transaction.memory_bytes()) {
+        let reservation = match memory.try_reserve(transaction.memory_bytes()) {
             Some(reservation) => Some(reservation),
             None => {
-                self.unless_fatal(memory.reserve(holder, transaction.memory_bytes()))
+                self.unless_fatal(memory.reserve(transaction.memory_bytes()))
                     .await
             }
         };

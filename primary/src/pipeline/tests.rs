@@ -566,7 +566,7 @@ async fn the_last_places_for_requests_are_not_for_a_database_with_a_long_queue()
     assert!(queued.iter_mut().all(|it| it.now_or_never().is_none()));
 
     let requests = &noisy.context.environment.budget.requests;
-    let others = requests.reserve_anyway(Holder::REQUEST, requests.size() - 10);
+    let others = requests.reserve_anyway(Holder::NODE, requests.size() - 10);
     let refused = write(&noisy, TABLE, term).await;
     assert_eq!(refused, Err(FailureKind::Overloaded));
     write(&quiet, TABLE, term).await.unwrap();

@@ -404,6 +404,16 @@ impl Writer {
         match transaction {
             None => self.answer(),
             Some(transaction) => {
+                debug_assert_eq!(
+                    transaction.header().next,
+                    up_to,
+                    "the answer must wait for the commit of this record"
+                );
+                debug_assert_ne!(
+                    self.database.position(),
+                    Some(up_to),
+                    "readers see a transaction that is not proposed yet"
+                );
                 self.proposed.set(up_to.seq);
                 let bytes = transaction.encoded().len();
                 lock(&self.batch).push(write.term, transaction, stage);
@@ -530,6 +540,10 @@ impl Writer {
         if let Some(seq) = acknowledged {
             // These records were executed here, so their pages are in the overlay.
             self.owner.apply_pending(seq)?;
+            debug_assert!(
+                self.database.position().is_none_or(|seen| seen.seq <= seq),
+                "readers see more than is committed"
+            );
         }
         if foreign.is_empty() {
             return Ok(());

@@ -4,6 +4,7 @@
 
 use std::time::Instant;
 
+use tidemark_catalogue::statement;
 use tidemark_engine::Control;
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::{TempDir, poll_until};
@@ -11,7 +12,6 @@ use tidemark_protocol::Term;
 use tidemark_protocol::render::{AnswerBounds, Rendered, Renderer, RowShape, ValueForm};
 
 use super::Primary;
-use crate::catalogue::statement;
 use crate::pipeline::DatabaseHandle;
 use crate::testing::{
     DEADLINE, TABLE, database, database_in, serving_after, start, start_within, write,

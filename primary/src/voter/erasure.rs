@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use tidemark_catalogue::erasures;
 use tidemark_history::Databases as _;
 use tidemark_host::data_directory::ARCHIVE;
 use tidemark_protocol::erasure::{Erasure, Remains};
@@ -16,7 +17,6 @@ use tokio::time::sleep;
 
 use super::Primary;
 use super::routes::answer_as_leader;
-use crate::catalogue::erasures;
 use crate::leader::Leader;
 
 /// This file has the number of the newest erasure of which the log has nothing left.
@@ -74,7 +74,7 @@ impl Primary {
         };
         // After a gap, the history's last catalogue may still list them. A recovery would then miss their content.
         self.history.keep_last_state(LocalId::CATALOGUE).await?;
-        let erased = erasures::local_ids(&self.catalogue).await?;
+        let erased = erasures::local_ids(&*self.catalogue).await?;
         archive
             .erase(&*self.history, number, erased)
             .await
@@ -90,7 +90,7 @@ impl Primary {
     /// Lists what this voter and its backup still have of erased databases.
     pub(super) async fn remains(&self, erasure: &Erasure) -> Result<Remains, Failure> {
         let (mut remains, ids) = (Remains::default(), &erasure.local_ids);
-        let Some(number) = erasures::newest_number(&self.catalogue, ids).await? else {
+        let Some(number) = erasures::newest_number(&*self.catalogue, ids).await? else {
             remains
                 .places
                 .push("It has not learnt of the erasure yet.".to_owned());

@@ -11,12 +11,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_catalogue::Catalogue;
 use tidemark_engine::{Database, ReadError};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::ServedBy;
 use tidemark_protocol::{
-    Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Execute, Failure, FailureKind,
-    LocalId, OnMiss, Position, ReadContract, Seq, Why,
+    Bookmark, BookmarkError, DatabaseId, Delivered, Execute, Failure, FailureKind, LocalId, OnMiss,
+    Position, ReadContract, Seq, Why,
 };
 use tidemark_replication::read::{self, Comparison, Declined, LocalCopy, Ready, Target};
 use tokio::time::{Instant, timeout_at};

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidemark_cells::{moves_table, text};
+use tidemark_catalogue::{count_commits, moves};
 use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
 use tidemark_protocol::attributes::Restrictions;
@@ -162,7 +162,12 @@ impl Lists for Primary {
     async fn commits(&self, counted: Counted<'_>) -> u64 {
         let feed = &self.context.feed;
         let seq = |database| Some(feed.newest(database)?.seq.0);
-        counted.sum(self.catalogue.get().as_deref(), feed.commits(), seq)
+        count_commits(
+            counted,
+            self.catalogue.get().as_deref(),
+            feed.commits(),
+            seq,
+        )
     }
 
     fn revoked(&self) -> Vec<RevokedToken> {
@@ -171,7 +176,7 @@ impl Lists for Primary {
     }
 
     async fn last_move_ms(&self, database: DatabaseId) -> Result<Option<u64>, Failure> {
-        let newest = moves_table::newest(&*self.catalogue, "uuid = ?1", text(database));
+        let newest = moves::newest_of_database(&*self.catalogue, database);
         Ok(newest.await?.map(|row| row.at_ms))
     }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use tidemark_catalogue::replicas::{self, ReplicaRecord};
 use tidemark_cells::Voter as _;
 use tidemark_directory::VoterError;
 use tidemark_host::Deadline;
@@ -26,9 +27,8 @@ use tokio::time::sleep;
 
 use super::Primary;
 use super::routes::answer_as_leader;
-use crate::catalogue::replicas;
 use crate::leader::Leader;
-use crate::replica_record::{ReplicaRecord, connections};
+use crate::replica_record::connections;
 
 /// A leader takes a [`Question`] of another voter here.
 pub(super) const QUESTION_PATH: &str = "/tidemark/v1/cell/replicas";
@@ -182,8 +182,8 @@ impl Primary {
         }
         // A replica leaves these only once the table has it, so they are read first.
         let unrecorded = Vec::from_iter(self.arrivals.unrecorded.borrow().values().cloned());
-        let mut all = [replicas::list(&self.catalogue).await?, unrecorded].concat();
-        if !replicas::is_complete(&self.catalogue, epoch).await? {
+        let mut all = [replicas::list(&*self.catalogue).await?, unrecorded].concat();
+        if !replicas::is_complete(&*self.catalogue, epoch).await? {
             all.push(unlisted);
         }
         Ok(all)

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use super::{Body, ETag};
 use crate::render::{Tally, ValueForm};
 use crate::{
-    Bookmark, DatabaseId, Delivered, Failure, FailureKind, Freshness, OnMiss, ReadContract,
+    Bookmark, Cause, DatabaseId, Delivered, Failure, FailureKind, Freshness, OnMiss, ReadContract,
     Statement, Why,
 };
 
@@ -35,16 +35,16 @@ pub struct Precondition {
 impl Precondition {
     /// The text that stands for every error of SQLite.
     pub const HIDDEN_ERROR: &str = "The statement failed";
-    const UNMET: &str = "The statement has changed";
 
     /// Returns the failure of a query whose precondition does not hold.
     pub fn unmet() -> Failure {
-        Failure::new(FailureKind::Gone, Self::UNMET)
+        Failure::new(FailureKind::Gone, "The statement has changed")
+            .caused_by(Cause::PreconditionUnmet)
     }
 
     /// Whether this is [`Self::unmet`].
     pub fn is_unmet(failure: &Failure) -> bool {
-        failure.kind == FailureKind::Gone && failure.message == Self::UNMET
+        failure.cause == Some(Cause::PreconditionUnmet)
     }
 }
 

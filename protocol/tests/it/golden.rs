@@ -22,7 +22,7 @@ fn bookmark_is_written_and_read_as_ever() {
 #[test]
 fn transaction_is_written_and_read_as_ever() {
     let want = values::transaction();
-    let stored = values::golden("v1/transaction.bin", want.encoded());
+    let stored = values::golden("v1/transaction.bin", &want.encoded().copy());
     let read = Transaction::decode(stored).unwrap();
     assert_eq!(read, want);
     assert_eq!(*read.header(), values::header());

@@ -14,7 +14,7 @@ use crate::values::{
 
 /// The example's bytes with `new` at `offset`, and the CRC made right again.
 fn edited(offset: usize, new: &[u8]) -> Bytes {
-    let mut bytes = transaction().encoded().to_vec();
+    let mut bytes = transaction().encoded().on_heap().to_vec();
     bytes[offset..offset + new.len()].copy_from_slice(new);
     let crc = crc32fast::hash(&bytes[16..]);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
@@ -27,7 +27,7 @@ fn refused(bytes: Bytes) -> TransactionError {
 
 #[test]
 fn every_truncation_is_refused() {
-    truncations(transaction().encoded(), |length, bytes| {
+    truncations(&transaction().encoded().copy(), |length, bytes| {
         let error = refused(bytes);
         assert!(matches!(error, TransactionError::Length { got, .. } if got == length));
     });
@@ -36,7 +36,7 @@ fn every_truncation_is_refused() {
 #[test]
 fn every_turned_bit_is_noticed() {
     // All of the header and the answer, and bits of every byte of the pages in turn.
-    let bytes = transaction().encoded().clone();
+    let bytes = transaction().encoded().copy();
     bit_flips(&bytes.slice(..112), 1, |bit, damaged| {
         let whole = [&damaged[..], &bytes[112..]].concat();
         assert!(
@@ -195,12 +195,12 @@ fn a_record_that_arrives_in_pieces_is_checked_like_a_whole_one() {
         arriving.finish()
     };
     for piece in [1, 7, 15, 16, 17, 111, 113, 4099, 4101, 1 << 20] {
-        assert_eq!(arrive(whole.encoded(), piece).as_ref(), Ok(&whole));
-        let cut = &whole.encoded()[..whole.encoded().len() - 1];
+        assert_eq!(arrive(&whole.encoded().copy(), piece).as_ref(), Ok(&whole));
+        let cut = &whole.encoded().copy()[..whole.encoded().len() - 1];
         assert!(arrive(cut, piece).is_err());
     }
     for at in (0..200).chain([whole.encoded().len() - 1]) {
-        let mut bytes = whole.encoded().to_vec();
+        let mut bytes = whole.encoded().on_heap().to_vec();
         bytes[at] ^= 1;
         let expected = Transaction::decode(bytes.clone().into()).unwrap_err();
         assert_eq!(arrive(&bytes, 1000), Err(expected), "byte {at}");
@@ -250,7 +250,7 @@ proptest! {
 
     #[test]
     fn decoding_gives_back_what_was_encoded(built in any_transaction()) {
-        let read = Transaction::decode(built.encoded().clone()).unwrap();
+        let read = Transaction::decode(built.encoded().copy()).unwrap();
         prop_assert_eq!(read.header(), built.header());
         prop_assert_eq!(read.answer(), built.answer());
         prop_assert!(read.pages().eq(built.pages()));

@@ -44,7 +44,7 @@ impl Resync {
         self.received_bytes += pages.bytes();
         if self.received_bytes > LARGE_BYTES
             && !self.permit.is_of(large)
-            && let Some(permit) = large.try_reserve(self.permit.holder(), 1)
+            && let Some(permit) = large.try_reserve(1)
         {
             self.permit = permit;
         }

@@ -5,10 +5,11 @@
 use std::io;
 use std::sync::Arc;
 
+use tidemark_catalogue::Catalogue;
+use tidemark_catalogue::epoch_ends::{AncestryQuery, Fate};
 use tidemark_engine::{ImageReceiver, Prepared};
 use tidemark_host::DiskPath;
-use tidemark_protocol::catalogue::{AncestryQuery, Fate};
-use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq};
+use tidemark_protocol::{Epoch, LocalId, Position, Seq};
 use tokio::sync::oneshot;
 
 const SUPERSEDED: &str = "superseded";

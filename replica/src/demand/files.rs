@@ -10,6 +10,7 @@ use tidemark_directory::{ClusterSettings, Listing};
 use tidemark_engine::{Finding, ImageReceiver};
 use tidemark_host::data_directory::DATABASES;
 use tidemark_host::{DiskPath, if_there};
+use tidemark_protocol::checked_json::{decode, encode};
 use tidemark_protocol::{LocalId, PAGE_SIZE};
 
 use crate::copy::old_pages::MAIN_FILE;
@@ -39,7 +40,7 @@ pub(super) fn load_settings(data: &DiskPath) -> io::Result<Option<ClusterSetting
 }
 
 pub(super) fn store_settings(data: &DiskPath, settings: &ClusterSettings) -> io::Result<()> {
-    data.join(SETTINGS).replace(&encode(settings))
+    data.join(SETTINGS).replace(&encode(MAGIC, settings))
 }
 
 /// Lists the databases that have files and no copy, with their listings. Removes what a kill or `--copies asked` has left. Blocks.
@@ -79,7 +80,7 @@ pub(super) fn store(state: &ReplicaState, stored: StoredListing) {
         .copy_set
         .on_files([stored.listing.entry.id], move |[directory]| {
             directory.create_dir_all()?;
-            directory.join(LISTING).replace(&encode(&stored))
+            directory.join(LISTING).replace(&encode(MAGIC, &stored))
         });
 }
 
@@ -156,33 +157,19 @@ pub(crate) fn inspect(data: &DiskPath) -> Vec<Finding> {
 
 /// Whether the bytes are an intact file `settings` or `listing`.
 pub fn is_stored_file(bytes: &[u8]) -> bool {
-    decode::<StoredListing>(bytes).is_some() || decode::<ClusterSettings>(bytes).is_some()
+    decode::<StoredListing>(MAGIC, bytes).is_some()
+        || decode::<ClusterSettings>(MAGIC, bytes).is_some()
 }
 
 fn load<T: DeserializeOwned>(path: &DiskPath) -> io::Result<Option<T>> {
     let Some(bytes) = if_there(path.read())? else {
         return Ok(None);
     };
-    let decoded = decode(&bytes);
+    let decoded = decode(MAGIC, &bytes);
     if decoded.is_none() {
         tracing::warn!(path = %path.display(), "a damaged file is ignored");
     }
     Ok(decoded)
-}
-
-fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = MAGIC.to_vec();
-    serde_json::to_writer(&mut bytes, value).expect("it came as JSON");
-    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
-    bytes
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let (body, crc) = bytes.split_last_chunk()?;
-    let json = body
-        .strip_prefix(MAGIC)
-        .filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)?;
-    serde_json::from_slice(json).ok()
 }
 
 #[cfg(test)]
@@ -196,13 +183,13 @@ mod tests {
 
     #[test]
     fn files_of_version_1_are_read_and_written_alike() {
-        let stored: StoredListing = decode(GOLDEN[0]).expect("a listing");
-        let settings: ClusterSettings = decode(GOLDEN[1]).expect("settings");
+        let stored: StoredListing = decode(MAGIC, GOLDEN[0]).expect("a listing");
+        let settings: ClusterSettings = decode(MAGIC, GOLDEN[1]).expect("settings");
         assert_eq!(
             [&stored.listing.entry.name, &settings.revoked[0].id],
             ["shop", "lost"]
         );
-        assert_eq!([encode(&stored), encode(&settings)], GOLDEN);
+        assert_eq!([encode(MAGIC, &stored), encode(MAGIC, &settings)], GOLDEN);
     }
 
     #[test]

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use tidemark_catalogue::Catalogue;
 use tidemark_directory::Listing;
-use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, LocalId};
+use tidemark_protocol::{CatalogueEntry, DatabaseId, LocalId};
 use tokio::time::Instant;
 
 use super::files::{self, StoredListing};

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tidemark_catalogue::Catalogue;
 use tidemark_directory::Listing;
-use tidemark_protocol::{Catalogue, DatabaseId, LocalId};
+use tidemark_protocol::{DatabaseId, LocalId};
 use tokio::time::Instant;
 
 use super::pins;

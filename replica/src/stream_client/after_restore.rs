@@ -16,10 +16,10 @@
 use std::io;
 use std::sync::Arc;
 
+use tidemark_catalogue::epoch_ends::AncestryQuery;
 use tidemark_engine::claimed_position;
 use tidemark_host::data_directory::{DATABASES, SET_ASIDE};
 use tidemark_host::{DiskPath, if_there};
-use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::{Epoch, LocalId};
 use tokio::sync::oneshot;
 

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
+use tidemark_catalogue::epoch_ends::AncestryQuery;
 use tidemark_host::Connector;
-use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::{LocalId, with_causes};
 use tidemark_replication::stream::{Lineage, ancestry};
 use tokio_tungstenite::tungstenite::Message;

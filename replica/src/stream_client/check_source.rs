@@ -11,8 +11,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use tidemark_protocol::catalogue::CatalogueReading;
-use tidemark_protocol::{Catalogue, ClusterId, Epoch, LocalId, Position, Term};
+use tidemark_catalogue::{Catalogue, CatalogueReading};
+use tidemark_protocol::{ClusterId, Epoch, LocalId, Position, Term};
 use tidemark_replication::stream::{Introduction, Lineage};
 
 use super::decoder::Decoder;

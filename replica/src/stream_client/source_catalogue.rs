@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::SinkExt;
+use tidemark_catalogue::{Catalogue, CatalogueReader, CatalogueReading};
 use tidemark_engine::{Control, Database, Opened, Options, Rebuild};
 use tidemark_host::DiskPath;
-use tidemark_protocol::catalogue::CatalogueReading;
-use tidemark_protocol::{Catalogue, CatalogueReader, LocalId, PageNo, Position};
+use tidemark_protocol::{LocalId, PageNo, Position};
 use tidemark_replication::stream::{Pages, ReplicaMessage, SourceMessage};
 use tokio_tungstenite::tungstenite::Message;
 

@@ -135,7 +135,7 @@ async fn catalogue_that_lacks_a_database_without_having_deleted_it_is_refused() 
         let source = Source::new();
         source.write(
             LocalId::CATALOGUE,
-            tidemark_protocol::catalogue::CHANGES_SCHEMA,
+            tidemark_catalogue::changes::CHANGES_SCHEMA,
         );
         source
     };

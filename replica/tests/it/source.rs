@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
+use tidemark_catalogue::settings::{BOOKMARK_KEY, PRIMARY_REGION};
+use tidemark_catalogue::{CatalogueReader, first_schema};
 use tidemark_engine::{
     CheckpointMode, Control, Database, Opened, Options, Owner, Stamp, page_hash,
 };
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_net::Packer;
-use tidemark_protocol::catalogue::{self, BOOKMARK_KEY, CatalogueReader, PRIMARY_REGION};
 use tidemark_protocol::headers::{HOLDS, SOURCE, STREAM};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
@@ -173,7 +174,7 @@ impl Source {
             serving: None,
         };
         source.open(LocalId::CATALOGUE);
-        source.write(LocalId::CATALOGUE, catalogue::SCHEMA);
+        source.write(LocalId::CATALOGUE, &first_schema());
         let setting = "INSERT INTO settings VALUES (?, ?)";
         let key = vec![
             Value::Text(BOOKMARK_KEY.into()),

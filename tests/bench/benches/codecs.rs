@@ -95,7 +95,7 @@ fn transaction(pages: u32) -> Transaction {
 fn transactions(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("transaction record");
     for pages in [1, 64] {
-        let record = transaction(pages).encoded().clone();
+        let record = transaction(pages).encoded().copy();
         group.throughput(Throughput::Bytes(record.len() as u64));
         group.bench_function(format!("write {pages} pages"), |bencher| {
             bencher.iter(|| transaction(pages));

@@ -339,7 +339,13 @@ enum What {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    match Arguments::parse().what {
+    let arguments = Arguments::parse();
+    // The program that is measured lies beside this one, so it has the same profile.
+    anyhow::ensure!(
+        !cfg!(debug_assertions),
+        "a development build is too slow to measure: use `cargo build --release -p tidemark-cli -p tidemark-bench`"
+    );
+    match arguments.what {
         What::Http {
             seconds,
             rounds,

@@ -9,9 +9,8 @@ use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tempfile::TempDir;
 use tidemark_client::{Client, Database, NewDatabase};
-use tidemark_gateway::{Claims, SigningKey};
 use tidemark_protocol::Right;
-use tidemark_tests::{Bound, Cells, Confined, Node};
+use tidemark_tests::{Bound, Cells, Claims, Confined, Node, SigningKey};
 use tokio::process::Command;
 use tokio::time::sleep;
 

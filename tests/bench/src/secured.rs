@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_client::Client;
-use tidemark_gateway::{Claims, SigningKey};
 use tidemark_host::{Address, Connector, TcpConnector};
 use tidemark_net::{TlsConnector, Trust};
 use tidemark_protocol::Right;
-use tidemark_tests::{Authority, Cluster};
+use tidemark_tests::{Authority, Claims, Cluster, SigningKey};
 
 use crate::http::figures_of;
 use crate::load::{self, Request, post};

@@ -15,8 +15,8 @@ const SECRET: &str = "a secret";
 /// The bytes are any of these bodies.
 pub fn check(bytes: &[u8]) {
     bounded(bytes.len(), 256, || {
-        fuzzing::hrana(bytes);
-        fuzzing::streams(bytes);
+        tidemark_hrana::fuzzing::hrana(bytes);
+        tidemark_live::fuzzing::streams(bytes);
         let bounds = QueryBounds::default();
         for form in [ValueForm::D1, ValueForm::Exact] {
             if let Ok(statements) = parse_query(bytes, form, &bounds) {
@@ -42,7 +42,7 @@ pub fn check(bytes: &[u8]) {
                 let _ = body.clone().validate(whole);
             }
         }
-        fuzzing::transfers(bytes);
+        tidemark_d1::fuzzing::transfers(bytes);
         tidemark_cells::fuzzing::messages(bytes);
         if let Ok(text) = str::from_utf8(bytes) {
             shown(text);

@@ -5,6 +5,7 @@ use tidemark_archive::block::BlockIndex;
 use tidemark_consensus::fuzzing as consensus;
 use tidemark_moves::Question;
 use tidemark_primary::fuzzing;
+use tidemark_protocol::checked_json;
 
 use crate::memory::bounded;
 use crate::sealed;
@@ -26,6 +27,7 @@ pub fn check(bytes: &[u8]) {
     bounded(bytes.len(), 64, || block_index(bytes));
     bounded(bytes.len(), 64, || question(bytes));
     bounded(bytes.len(), 64, || ends(bytes));
+    bounded(bytes.len(), 64, || clock(bytes));
     bounded(bytes.len(), 64, || {
         tidemark_replica::is_stored_file(&sealed::at_the_end(
             &[b"TMCPY\0\0\x01", bytes, &[0; 4]].concat(),
@@ -49,6 +51,16 @@ pub fn check(bytes: &[u8]) {
         IMAGE => image(bytes),
         _ => image(&messages(bytes)),
     });
+}
+
+/// Any input also serves as the JSON in a voter's file `clock`.
+fn clock(json: &[u8]) {
+    const MAGIC: &[u8; 8] = b"TMCLK\0\0\x01";
+    let file = sealed::at_the_end(&[MAGIC, json, &[0; 4]].concat());
+    if let Some(state) = checked_json::decode::<tidemark_host::ClockState>(MAGIC, &file) {
+        let file = checked_json::encode(MAGIC, &state);
+        assert_eq!(checked_json::decode(MAGIC, &file), Some(state));
+    }
 }
 
 /// Any input also serves as the body of the index of a block of the history.

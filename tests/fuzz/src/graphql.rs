@@ -1,6 +1,6 @@
 //! Questions in GraphQL.
 
-use tidemark_gateway::fuzzing;
+use tidemark_d1::fuzzing;
 
 use crate::memory::bounded;
 

@@ -32,7 +32,7 @@ pub fn check(bytes: &[u8]) {
         return;
     };
     let next = transaction.header().next;
-    let again = Transaction::decode(transaction.encoded().clone());
+    let again = Transaction::decode(transaction.encoded().copy());
     assert_eq!(again.as_ref(), Ok(&transaction));
     first.owner.apply_pending(next.seq).expect("the newest one");
     assert_eq!(first.database.position(), Some(next));

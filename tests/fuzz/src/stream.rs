@@ -70,7 +70,7 @@ fn message(bytes: &Bytes) {
 
 fn record(bytes: &Bytes) {
     if let Ok(transaction) = Transaction::decode(bytes.clone()) {
-        assert_eq!(transaction.encoded(), bytes);
+        assert_eq!(&transaction.encoded().copy(), bytes);
         read(&transaction);
     }
 }

@@ -223,7 +223,7 @@ impl Site {
         // Other databases seem to hold their whole share of the handles for good.
         let handles = &budget.file_handles;
         let share = handles.share_of_databases();
-        std::mem::forget(handles.databases.reserve_anyway(Holder::COMMIT, share));
+        std::mem::forget(handles.databases.reserve_anyway(Holder::NODE, share));
         budget
     }
 

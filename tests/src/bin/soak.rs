@@ -1,7 +1,7 @@
 //! Three voters and three replicas under random faults for as long as wanted.
 //!
 //! ```text
-//! cargo build -p tidemark-tests --bins
+//! cargo build -p tidemark-tests -p tidemark-node
 //! target/debug/tidemark-soak --duration 1h --report soak.json
 //! ```
 //!

@@ -16,9 +16,9 @@ use serde_json::json;
 use tidemark_tests::program::{self, Ran};
 use tidemark_tests::{Api, Cell, Cells, Layout, Load, Node, Seed, TransferTool, Workload, wait};
 
-use crate::PROGRAM;
 use crate::erasure::{done, has};
 use crate::in_use::files;
+use crate::node_program;
 
 const DATABASE: &str = "marked-database";
 const TABLE: &str = "marked_table";
@@ -80,7 +80,7 @@ async fn count(api: &Api, database: &str, bookmark: &str) -> u64 {
 
 /// Sends the markers along every path, and returns those that a file has.
 async fn markers_on_disk(has_keys: bool) -> BTreeSet<&'static str> {
-    let mut cells = Cells::start(PROGRAM, &[]).await;
+    let mut cells = Cells::start(node_program(), &[]).await;
     for region in ["ENAM", "WEUR"] {
         let cell = cells.plan_cell(region, 1, &["--memory=256MiB"]);
         if has_keys {
@@ -135,7 +135,7 @@ async fn markers_on_disk(has_keys: bool) -> BTreeSet<&'static str> {
     cells.move_to(DATABASE, 1).await;
     let replica = cells.replicas[0].api();
     assert_eq!(count(&replica, DATABASE, &bookmark).await, 3001);
-    let mut stream = Command::new(PROGRAM);
+    let mut stream = Command::new(node_program());
     stream.args([
         "changes",
         DATABASE,
@@ -176,7 +176,7 @@ async fn succeed(command: &mut Command) -> Ran {
 }
 
 fn command(words: &[&str], path: &Path, flag: &str, key: Option<&Path>) -> Command {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(node_program());
     command.args(words).arg(path);
     command.args(key.map(|key| format!("{flag}={}", key.display())));
     command
@@ -194,7 +194,7 @@ async fn copy_whose_file_has_lost_its_header_is_repaired() {
         replicas: 0,
         relays: false,
     };
-    let mut cell = Cell::of(PROGRAM, layout).await;
+    let mut cell = Cell::of(node_program(), layout).await;
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();
     let uuid = api.create(DATABASE).await;
@@ -241,7 +241,7 @@ async fn voter_is_encrypted_in_place_changes_its_key_under_load_and_is_recovered
         readers: 1,
         ..Load::default()
     };
-    let mut cell = Cell::of(PROGRAM, layout).await;
+    let mut cell = Cell::of(node_program(), layout).await;
     let api = cell.voters[0].api();
     api.create(DATABASE).await;
     let sql = format!("CREATE TABLE {TABLE} AS SELECT '{ROW}' AS text");
@@ -308,7 +308,7 @@ async fn voter_is_encrypted_in_place_changes_its_key_under_load_and_is_recovered
     let home = data.with_file_name("recovered");
     let mut recovered = Node::new(
         "recovered",
-        PROGRAM.as_ref(),
+        node_program().as_ref(),
         &home,
         vec!["primary".to_owned()],
     );

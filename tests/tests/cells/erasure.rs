@@ -10,8 +10,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Node, Point, Reply, program, wait};
 
-use crate::PROGRAM;
 use crate::in_use::files;
+use crate::node_program;
 use crate::project::Project;
 
 const MARKER: &str = "forget-me-forget-me-forget-me-4711";
@@ -108,7 +108,7 @@ async fn restore(cells: &Cells, store: &Path) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn marker_that_was_moved_branched_and_undeleted_is_erased_from_every_disk_and_backup() {
-    let mut cells = Cells::start(PROGRAM, &[]).await;
+    let mut cells = Cells::start(node_program(), &[]).await;
     let stores = [
         add_cell(&mut cells, "ENAM", 3).await,
         add_cell(&mut cells, "WEUR", 1).await,
@@ -264,7 +264,7 @@ async fn marker_that_was_moved_branched_and_undeleted_is_erased_from_every_disk_
 /// At stake: the history of a large branch begins with a link to its parent's.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_branch_that_is_kept_has_its_whole_past_and_nothing_later_of_its_parent() {
-    let mut cells = Cells::start(PROGRAM, &[]).await;
+    let mut cells = Cells::start(node_program(), &[]).await;
     let store = add_cell(&mut cells, "ENAM", 1).await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     api.create("tenant").await;
@@ -325,7 +325,7 @@ async fn large_branch_that_is_kept_has_its_whole_past_and_nothing_later_of_its_p
 /// At stake: a report that nothing is left, although the store has a backup that the uploader has not seen.
 #[tokio::test(flavor = "multi_thread")]
 async fn report_names_an_abandoned_backup_and_an_earlier_database_of_the_name() {
-    let mut cells = Cells::start(PROGRAM, &[]).await;
+    let mut cells = Cells::start(node_program(), &[]).await;
     let store = add_cell(&mut cells, "ENAM", 1).await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     let earlier = api.create("tenant").await;
@@ -364,7 +364,7 @@ async fn report_names_an_abandoned_backup_and_an_earlier_database_of_the_name() 
 /// At stake: a report that nothing is left, because the leader has forgotten a replica while the command waited for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_hangs_is_named_until_it_has_removed_its_copy() {
-    let mut cells = Cells::start(PROGRAM, &[]).await;
+    let mut cells = Cells::start(node_program(), &[]).await;
     add_cell(&mut cells, "ENAM", 1).await;
     cells.add_replica("APAC", 0, &[]).await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
@@ -404,7 +404,7 @@ async fn recorded(api: &Api, region: &str) -> String {
 /// At stake: a report that nothing is left, or that the usage is complete, while a replica is away of which no running node has heard.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let uuid = cells.create("tenant", 1).await;
     write(&cells.api(1).await, "tenant", MARKER).await;
     let on_demand = ["--copies", "asked", "--pin", "tenant"];
@@ -460,7 +460,7 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
 /// At stake: a replica that has data, although its only record is in the memory of a leader or a parent.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_replicas_get_nothing_until_they_are_recorded_and_known_ones_do_not_wait() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     cells.create("tenant", 0).await;
     write(&cells.api(0).await, "tenant", MARKER).await;
     cells.add_replica("APAC", 0, &[]).await;
@@ -508,7 +508,7 @@ async fn new_replicas_get_nothing_until_they_are_recorded_and_known_ones_do_not_
 /// At stake: a replica of which only a cell knew that has since been removed, and one that hides behind another's id.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_of_a_removed_cell_and_one_with_a_copied_id_are_named() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     cells.add_replica("APAC", 1, &[]).await;
     cells.add_replica("OC", 0, &[]).await;
@@ -560,7 +560,7 @@ async fn asks_to_confirm(project: &Project, uuid: &str, event: &str) -> String {
 /// At stake: a report that nothing is left, although the only record of a replica was lost with its cell.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_fail_after_each_loss_of_a_cell_until_the_operator_confirms() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let project = Project::new(&cells.voters[0][0]);
     let uuid = cells.create("tenant", 0).await;
     let confirm = "db erase --status --wait 60s --forget";

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_client::{CellId, Client, MoveTo, NewDatabase, SessionStart};
-use tidemark_gateway::{Claims, SigningKey};
 use tidemark_protocol::{PAGE_SIZE, Right};
-use tidemark_tests::{Api, Cells, Node, TransferTool, wait};
+use tidemark_tests::{Api, Cells, Claims, Node, SigningKey, TransferTool, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
 
@@ -37,7 +36,7 @@ async fn begin_move(api: &Api, cell: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn move_waits_for_an_open_transaction_and_ends_one_that_only_reads() {
-    let cluster = Cells::start(PROGRAM, TWO).await;
+    let cluster = Cells::start(node_program(), TWO).await;
     cluster.create("shop", 0).await;
     let api = cluster.api(0).await;
     api.query("shop", "CREATE TABLE t(v)").ok().await;
@@ -71,7 +70,7 @@ async fn move_waits_for_an_open_transaction_and_ends_one_that_only_reads() {
 /// At stake: the import is committed, and the client that polls for it hears that it is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_that_a_move_overtakes_counts_once_and_reports_that() {
-    let cluster = Cells::start(PROGRAM, TWO).await;
+    let cluster = Cells::start(node_program(), TWO).await;
     cluster.create("shop", 0).await;
     let node = &cluster.voters[1][0];
     let (api, tool) = (node.api(), TransferTool::at(node));
@@ -103,7 +102,7 @@ async fn import_that_a_move_overtakes_counts_once_and_reports_that() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn import_and_export_of_a_named_database_do_not_need_the_home() {
-    let mut cluster = Cells::start(PROGRAM, TWO).await;
+    let mut cluster = Cells::start(node_program(), TWO).await;
     cluster.create("shop", 1).await;
     cluster.kill_cell(0);
     let (node, folder) = (&cluster.voters[1][0], cluster.directory());
@@ -197,7 +196,7 @@ impl EmbeddedReplica {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded_replica_follows_a_database_there_and_back() {
-    let cluster = Cells::start(PROGRAM, TWO).await;
+    let cluster = Cells::start(node_program(), TWO).await;
     cluster.create("shop", 0).await;
     let (node, api) = (&cluster.voters[0][0], cluster.api(0).await);
     let write = async |table: String| {
@@ -242,7 +241,7 @@ async fn token_for_a_uuid_keeps_its_rights_and_gains_none() {
         "--token",
         ROOT,
     ];
-    let mut cluster = Cells::with_flags(PROGRAM, TWO, &flags).await;
+    let mut cluster = Cells::with_flags(node_program(), TWO, &flags).await;
     cluster.add_replica("WEUR", 1, &[]).await;
     let client = |node: &Node, token: &str| {
         Client::builder(node.url())
@@ -354,7 +353,7 @@ fn traces(folder: &Path, uuid: &str, content: &[u8]) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_page_of_an_eu_database_reaches_a_disk_or_store_outside() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let [outside, inside] = ["us-store", "eu-store"].map(|name| cluster.directory().join(name));
     for region in ["WEUR", "EEUR"] {
         let general = format!("--backup=file://{}/{region}", outside.display());
@@ -446,7 +445,7 @@ async fn no_page_of_an_eu_database_reaches_a_disk_or_store_outside() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_cell_on_one_backup_prefix_is_refused() {
-    let mut cluster = Cells::start(PROGRAM, &[]).await;
+    let mut cluster = Cells::start(node_program(), &[]).await;
     for (cell, region) in ["ENAM", "WEUR"].into_iter().enumerate() {
         let store = cluster.directory().join(region);
         let flag = format!("--backup=file://{}", store.display());
@@ -487,7 +486,7 @@ async fn second_cell_on_one_backup_prefix_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_joined_from_outside_says_that_it_lacks_the_history_of_eu_databases() {
-    let cluster = Cells::start(PROGRAM, &[("WEUR", 1), ("EEUR", 1)]).await;
+    let cluster = Cells::start(node_program(), &[("WEUR", 1), ("EEUR", 1)]).await;
     let (first, api) = (&cluster.voters[0][0], cluster.api(0).await);
     let send = async |method, path: &str, body: Value| {
         let sent = api

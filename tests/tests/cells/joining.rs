@@ -8,8 +8,8 @@ use reqwest::Method;
 use serde_json::json;
 use tidemark_tests::{Api, Cells, Node, wait};
 
-use crate::PROGRAM;
 use crate::names::{as_node, listed};
+use crate::node_program;
 
 /// Starts a node, which must end with this text.
 async fn is_refused(node: &mut Node, text: &str) {
@@ -28,7 +28,7 @@ fn keeps_older_programs_out(node: &Node) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn taken_ids_other_clusters_and_older_voters_are_refused() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let url = cells.voters[0][0].url();
     cells.api(0).await.create("shop").await;
     let before = as_node(&url, "settings", None).await;
@@ -73,7 +73,7 @@ async fn taken_ids_other_clusters_and_older_voters_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_registry_has_what_the_home_creates_while_a_cell_joins() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let (home, joined) = (cells.api(0).await, AtomicBool::new(false));
     let create = async |client: u32| {
         let mut names = Vec::new();
@@ -94,7 +94,7 @@ async fn the_registry_has_what_the_home_creates_while_a_cell_joins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_voters_and_revoked_tokens_reach_every_cell() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let (home, far) = (cells.api(0).await, cells.voters[1][0].url());
     let revoke = async |id: &str| {
         let (headers, body) = ([("content-type", "application/json")], json!({ "id": id }));

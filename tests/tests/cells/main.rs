@@ -24,5 +24,4 @@ mod undo;
 mod usage;
 mod users;
 
-/// The `tidemark` program as cargo built it for these tests.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");
+use tidemark_tests::node_program;

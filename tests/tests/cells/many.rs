@@ -10,8 +10,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Seed};
 
-use crate::PROGRAM;
 use crate::names::{listed, send};
+use crate::node_program;
 use crate::project::Project;
 
 const INIT: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, plan TEXT);
@@ -33,7 +33,7 @@ async fn create_tenants(cells: &Cells, count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollout_is_tried_stopped_by_its_canary_and_names_what_failed_and_what_drifted() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     create_tenants(&cells, 12).await;
     api.create("other").await;
@@ -120,7 +120,7 @@ async fn a_rollout_is_tried_stopped_by_its_canary_and_names_what_failed_and_what
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_script_under_the_id_of_a_query_is_refused() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     create_tenants(&cells, 1).await;
     let api = cells.api(0).await;
     let post = async |route, table: &str, request| {
@@ -136,7 +136,7 @@ async fn a_script_under_the_id_of_a_query_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_script_has_the_checks_of_an_import() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     create_tenants(&cells, 1).await;
     project.add(
@@ -184,7 +184,7 @@ async fn a_script_has_the_checks_of_an_import() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_beside_a_rollout_shows_no_drift() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let project = Project::new(&cells.voters[0][0]);
     create_tenants(&cells, 30).await;
     for number in 1..=12 {
@@ -216,7 +216,7 @@ async fn a_list_beside_a_rollout_shows_no_drift() {
 async fn each_file_runs_once_though_the_command_and_leaders_are_killed_and_databases_move() {
     const TENANTS: usize = 40;
     const FILES: usize = 6;
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 3)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 3)]).await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     create_tenants(&cells, TENANTS).await;
     project.add("1_init.sql", INIT);
@@ -275,7 +275,7 @@ async fn each_file_runs_once_though_the_command_and_leaders_are_killed_and_datab
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_gives_the_rows_of_all_databases_or_none() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     create_tenants(&cells, 6).await;
     api.create("merged").await;

@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 use tidemark_protocol::headers;
 use tidemark_tests::{Api, Cells, Node, Point, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const COUNT: &str = "SELECT count(*) AS n FROM t";
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 
 /// Two cells with these numbers of voters. The first has the database `shop`.
 async fn start(source: usize, target: usize) -> (Cells, Api) {
-    let cells = Cells::start(PROGRAM, &[("ENAM", source), ("WEUR", target)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", source), ("WEUR", target)]).await;
     cells.create("shop", 0).await;
     let api = cells.api(0).await;
     api.query("shop", "CREATE TABLE t(v)").ok().await;

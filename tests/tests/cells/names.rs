@@ -8,7 +8,7 @@ use tidemark_protocol::crc::MessageCrc;
 use tidemark_protocol::headers::{CELL, FORWARDED_BY, GUARD};
 use tidemark_tests::{Api, Cells, Point, Reply, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
 
@@ -96,7 +96,7 @@ async fn ask_home(cells: &Cells, epoch: u32, question: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_cells_that_race_for_a_name_create_one_database() {
-    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let mut cells = Cells::start(node_program(), TWO).await;
     let (home, far) = (cells.api(0).await, cells.api(1).await);
     for n in 0..4 {
         let name = format!("rivals-{n}");
@@ -138,7 +138,7 @@ async fn two_cells_that_race_for_a_name_create_one_database() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_name_passes_to_another_cell_with_its_generations() {
-    let cells = Cells::start(PROGRAM, TWO).await;
+    let cells = Cells::start(node_program(), TWO).await;
     let (home, far) = (cells.api(0).await, cells.api(1).await);
     let generation = async |api: &Api| {
         api.query("shop", "CREATE TABLE t(n)").ok().await;
@@ -210,7 +210,7 @@ async fn a_deleted_name_passes_to_another_cell_with_its_generations() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_home_a_cell_serves_and_deletes_but_does_not_create() {
-    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let mut cells = Cells::start(node_program(), TWO).await;
     for name in ["kept", "gone"] {
         cells.create(name, 1).await;
     }
@@ -242,7 +242,7 @@ async fn without_the_home_a_cell_serves_and_deletes_but_does_not_create() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_is_not_called_taken_while_the_home_has_yet_to_hear_of_the_deletion() {
-    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let mut cells = Cells::start(node_program(), TWO).await;
     let (home, far) = (cells.api(0).await, cells.api(1).await);
     result(&create(&far, "shop", 1, 1).await);
     // A creation is answered before the home hears of it. This refusal comes only afterwards.
@@ -273,7 +273,7 @@ async fn a_name_is_not_called_taken_while_the_home_has_yet_to_hear_of_the_deleti
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_moved_database_is_not_called_unknown_while_the_home_has_yet_to_hear_of_its_deletion() {
-    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let mut cells = Cells::start(node_program(), TWO).await;
     let (home, far) = (cells.api(0).await, cells.api(1).await);
     let uuid = cells.create("shop", 0).await;
     home.query("shop", "CREATE TABLE t AS SELECT 7 AS v")
@@ -304,7 +304,7 @@ async fn a_moved_database_is_not_called_unknown_while_the_home_has_yet_to_hear_o
 /// A node that has just started knows no cells, and so sends a creation to the home.
 #[tokio::test(flavor = "multi_thread")]
 async fn creation_that_reached_the_wrong_cell_may_be_tried_again() {
-    let cells = Cells::start(PROGRAM, TWO).await;
+    let cells = Cells::start(node_program(), TWO).await;
     let (home, path) = (cells.api(0).await.undescribed(), Api::path(""));
     let mut headers = vec![(FORWARDED_BY, "WEUR/replica/0000000000000101"), (CELL, "0")];
     let sent = headers
@@ -323,7 +323,7 @@ async fn creation_that_reached_the_wrong_cell_may_be_tried_again() {
 /// The messages are written out, so that a change of their form shows here.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_and_repeated_messages_do_not_change_the_registry() {
-    let cells = Cells::start(PROGRAM, TWO).await;
+    let cells = Cells::start(node_program(), TWO).await;
     let home = cells.api(0).await;
     let entry = |n: u32, moves: u32| {
         json!({
@@ -368,7 +368,7 @@ async fn late_and_repeated_messages_do_not_change_the_registry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_may_be_deposed_answers_no_operation_from_its_own_state() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 3)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 3)]).await;
     cells.create("shop", 0).await;
     let leader = cells.leader(0).await;
     let api = cells.voters[0][leader].api();

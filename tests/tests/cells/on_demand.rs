@@ -7,14 +7,14 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Node, Reply, flip_bit, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const ASKED: &str = "--copies=asked";
 const ANY: &str = "first-unconstrained";
 const READ: &str = "SELECT v FROM t";
 
 async fn one_cell() -> (Cells, Api) {
-    let cluster = Cells::start(PROGRAM, &[("WEUR", 1)]).await;
+    let cluster = Cells::start(node_program(), &[("WEUR", 1)]).await;
     let api = cluster.api(0).await;
     (cluster, api)
 }
@@ -94,7 +94,7 @@ async fn start(node: &mut Node) {
 }
 
 fn run(words: &[&str]) -> String {
-    let ran = Command::new(PROGRAM)
+    let ran = Command::new(node_program())
         .args(words)
         .output()
         .expect("run the program");
@@ -259,7 +259,7 @@ async fn directory_outlives_changes_of_its_kind_and_damaged_listings() {
         if is_damaged {
             flip_bit(&folder(replica, &shop).join("listing"), 40);
             flip_bit(&replica.data().join("settings"), 40);
-            let verified = Command::new(PROGRAM)
+            let verified = Command::new(node_program())
                 .args(["verify", "--data"])
                 .arg(replica.data())
                 .output();
@@ -360,7 +360,7 @@ async fn cell_that_lost_data_is_refused_until_it_is_recovered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoked_token_is_refused_after_a_change_of_leader_and_after_a_restart() {
-    let mut cluster = Cells::start(PROGRAM, &[("WEUR", 3)]).await;
+    let mut cluster = Cells::start(node_program(), &[("WEUR", 3)]).await;
     create(&cluster.api(0).await, "shop", 0).await;
     let [private, public] =
         ["private", "public"].map(|name| cluster.directory().join(name).display().to_string());
@@ -398,7 +398,7 @@ async fn revoked_token_is_refused_after_a_change_of_leader_and_after_a_restart()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_of_both_kinds_follow_a_database_from_cell_to_cell_and_keep_their_pages() {
-    let mut cluster = Cells::start(PROGRAM, &[("WEUR", 1), ("ENAM", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("WEUR", 1), ("ENAM", 1)]).await;
     let api = cluster.api(0).await;
     let uuid = create(&api, "shop", 400_000).await;
     for (cell, kind) in [(0, "--copies=all"), (1, "--copies=all"), (1, ASKED)] {
@@ -451,7 +451,7 @@ async fn copies_of_both_kinds_follow_a_database_from_cell_to_cell_and_keep_their
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_copy_is_dropped_if_its_database_came_to_the_own_cell_while_the_catalogue_was_gone()
 {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let api = cluster.api(0).await;
     let first_id = cluster.create("shop", 1).await;
     api.query("shop", "CREATE TABLE t AS SELECT 'old' AS v")

@@ -11,11 +11,11 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Node, Point, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Runs the program. Returns all that it printed, as an error if it failed.
 async fn tidemark(words: &[&str]) -> Result<String, String> {
-    let ran = tokio::process::Command::new(PROGRAM)
+    let ran = tokio::process::Command::new(node_program())
         .args(words)
         .kill_on_drop(true)
         .output()
@@ -144,7 +144,7 @@ async fn check(cluster: &Cells, expected: &[(&str, usize, usize)]) {
 
 #[tokio::test]
 async fn cell_is_drained_reopened_and_removed() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let (api, node) = (cluster.api(0).await, &cluster.voters[1][0]);
     create(&cluster, "shop", 1).await;
     let post = async |body| send(&api, Method::POST, &Api::path(""), body).await;
@@ -204,7 +204,7 @@ async fn cell_is_drained_reopened_and_removed() {
 
 #[tokio::test]
 async fn moved_database_is_restored_from_a_copy_on_demand_alone() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let uuid = create(&cluster, "shop", 0).await;
     cluster.move_to("shop", 1).await;
     cluster.add_replica("OC", 0, &["--copies=asked"]).await;

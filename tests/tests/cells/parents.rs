@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Error;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const TABLE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES (0)";
 const VALUE: &str = "SELECT v FROM t";
@@ -129,7 +129,7 @@ async fn replica(cluster: &Cells, name: &str, region: &str, flags: &[&str]) -> N
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_parents_set_no_session_back_and_break_no_bound() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 3)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 3)]).await;
     let api = cluster.api(0).await;
     api.create("shop").await;
     api.query("shop", TABLE).ok().await;
@@ -195,7 +195,8 @@ async fn killed_parents_set_no_session_back_and_break_no_bound() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parent_fetches_from_any_cell_what_its_child_reads_also_after_a_move() {
-    let cluster = Cells::with_flags(PROGRAM, &[("ENAM", 1), ("WEUR", 1)], &REPLICA_SECRET).await;
+    let cluster =
+        Cells::with_flags(node_program(), &[("ENAM", 1), ("WEUR", 1)], &REPLICA_SECRET).await;
     cluster.create("shop", 1).await;
     cluster.api(1).await.query("shop", TABLE).ok().await;
     let flags = [REPLICA_SECRET, ["--copies", "asked"]].concat();
@@ -233,7 +234,7 @@ async fn parent_fetches_from_any_cell_what_its_child_reads_also_after_a_move() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn child_forwards_reads_of_a_database_that_may_not_lie_at_its_parent() {
-    let mut cluster = Cells::start(PROGRAM, &[("WEUR", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("WEUR", 1)]).await;
     let api = cluster.api(0).await;
     let body = json!({ "name": "shop", "jurisdiction": "eu" }).to_string();
     let (path, headers) = (Api::path(""), [("content-type", "application/json")]);
@@ -266,7 +267,7 @@ async fn child_forwards_reads_of_a_database_that_may_not_lie_at_its_parent() {
     .await;
     assert!(!parent.data().join("databases").join(uuid).exists());
     let urls = format!("--url={},{}", parent.url(), child.url());
-    let verified = std::process::Command::new(PROGRAM)
+    let verified = std::process::Command::new(node_program())
         .args(["verify", &urls])
         .output();
     let verified = verified.expect("run the program");
@@ -280,7 +281,7 @@ async fn child_forwards_reads_of_a_database_that_may_not_lie_at_its_parent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parent_that_has_missed_a_move_feeds_the_new_copy_and_lists_only_one() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cluster.create("shop", 1).await;
     cluster.api(1).await.query("shop", TABLE).ok().await;
     cluster.add_replica("OC", 1, &[]).await;
@@ -308,7 +309,7 @@ async fn parent_that_has_missed_a_move_feeds_the_new_copy_and_lists_only_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_refuses_replicas_of_one_cell_or_of_another_and_too_many_children() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let address = cluster.voters[0][0].address();
     let connect = async |words: &str, cell: &str| {
         let mut request = format!("ws://{address}/tidemark/v1/stream")
@@ -357,7 +358,8 @@ fn declared_paths(from: &Path, paths: &mut BTreeSet<String>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_secret_opens_the_stream_settings_and_names_and_no_other_route() {
-    let cluster = Cells::with_flags(PROGRAM, &[("ENAM", 1), ("WEUR", 1)], &REPLICA_SECRET).await;
+    let cluster =
+        Cells::with_flags(node_program(), &[("ENAM", 1), ("WEUR", 1)], &REPLICA_SECRET).await;
     let uuid = cluster.create("shop", 0).await;
     tidemark_net::choose_cryptography();
     let client = reqwest::Client::builder()

@@ -11,7 +11,7 @@ use tidemark_protocol::env::Clock as _;
 use tidemark_tests::program::{self, Ran};
 use tidemark_tests::{Api, Cells, Node, Reply, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
 const VALUE: &str = "SELECT v FROM t";
@@ -107,7 +107,7 @@ async fn travel(cluster: &Cells, route: &[usize], marks: &mut Vec<Mark>) {
 }
 
 async fn tidemark(words: &[&str]) -> Ran {
-    let mut command = std::process::Command::new(PROGRAM);
+    let mut command = std::process::Command::new(node_program());
     program::run(command.args(words), wait::SOON)
         .await
         .expect("run the program")
@@ -134,7 +134,7 @@ fn histories(node: &Node) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn states_from_before_two_moves_are_found_read_branched_and_restored() {
-    let mut cluster = Cells::start(PROGRAM, &[TWO, &[("APAC", 1)]].concat()).await;
+    let mut cluster = Cells::start(node_program(), &[TWO, &[("APAC", 1)]].concat()).await;
     let uuid = cluster.create("shop", 1).await;
     let (empty_ms, mut marks) = (quiet_moment().await, Vec::new());
     travel(&cluster, &[2, 0, 2], &mut marks).await;
@@ -250,7 +250,7 @@ async fn states_from_before_two_moves_are_found_read_branched_and_restored() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn moved_database_is_deleted_once_and_comes_back_with_its_past() {
-    let cluster = Cells::start(PROGRAM, TWO).await;
+    let cluster = Cells::start(node_program(), TWO).await;
     let (mut uuid, mut marks) = (cluster.create("shop", 0).await, Vec::new());
     let (api, clients) = (
         cluster.api(0).await,
@@ -309,7 +309,7 @@ async fn moved_database_is_deleted_once_and_comes_back_with_its_past() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_cell_takes_only_its_own_part_of_the_past() {
-    let cluster = Cells::start(PROGRAM, TWO).await;
+    let cluster = Cells::start(node_program(), TWO).await;
     let (uuid, mut marks) = (cluster.create("shop", 0).await, Vec::new());
     travel(&cluster, &[1, 0], &mut marks).await;
     let home = &cluster.voters[0][0];
@@ -338,7 +338,7 @@ async fn removed_cell_takes_only_its_own_part_of_the_past() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verify_and_restore_know_moved_databases() {
-    let mut cluster = Cells::start(PROGRAM, TWO).await;
+    let mut cluster = Cells::start(node_program(), TWO).await;
     cluster.add_replica("WEUR", 1, &[]).await;
     cluster.add_replica("OC", 0, &["--copies", "asked"]).await;
     let (uuid, mut marks) = (cluster.create("shop", 0).await, Vec::new());
@@ -408,7 +408,7 @@ async fn verify_and_restore_know_moved_databases() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn past_outlives_a_recovery_between_two_moves_and_an_abandoned_state_stays_lost() {
-    let mut cluster = Cells::start(PROGRAM, TWO).await;
+    let mut cluster = Cells::start(node_program(), TWO).await;
     cluster.create("shop", 0).await;
     let (api, mut marks) = (cluster.api(0).await, Vec::new());
     travel(&cluster, &[1], &mut marks).await;
@@ -461,7 +461,7 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn past_outlives_a_hundred_moves() {
-        let cluster = Cells::start(PROGRAM, TWO).await;
+        let cluster = Cells::start(node_program(), TWO).await;
         cluster.create("shop", 0).await;
         let (api, mut marks) = (cluster.api(0).await, Vec::new());
         travel(&cluster, &[1, 0].repeat(50), &mut marks).await;

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde_json::Value;
 use tidemark_tests::Node;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// A folder with migrations, and the node that commands ask.
 pub(crate) struct Project {
@@ -43,7 +43,7 @@ impl Project {
 
     /// The words of `line` are separated by spaces. `more` may have spaces in them.
     pub(crate) fn command(&self, line: &str, more: &[&str]) -> tokio::process::Command {
-        let mut command = tokio::process::Command::new(PROGRAM);
+        let mut command = tokio::process::Command::new(node_program());
         command
             .args(line.split(' '))
             .args(more)

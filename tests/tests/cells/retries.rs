@@ -6,8 +6,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Reply, wait};
 
-use crate::PROGRAM;
 use crate::names::{listed, result, send};
+use crate::node_program;
 
 const THREE: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1), ("APAC", 1)];
 
@@ -62,7 +62,7 @@ async fn delete(api: &Api) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operations_get_their_first_answers_in_one_cell_and_after_a_second_has_joined() {
-    let mut cells = Cells::start(PROGRAM, &THREE[..1]).await;
+    let mut cells = Cells::start(node_program(), &THREE[..1]).await;
     cells.add_replica("APAC", 0, &[]).await;
     let (api, mut all) = (cells.api(0).await, Operations::default());
     all.perform(&api, Method::POST, "", json!({ "name": "shop" }))
@@ -107,7 +107,7 @@ async fn operations_get_their_first_answers_in_one_cell_and_after_a_second_has_j
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operations_get_their_first_answers_across_moves_deletions_and_namesakes() {
-    let cells = Cells::start(PROGRAM, THREE).await;
+    let cells = Cells::start(node_program(), THREE).await;
     let (api, mut all) = (cells.api(0).await, Operations::default());
     let created = all
         .perform(&api, Method::POST, "", json!({ "name": "shop", "cell": 1 }))
@@ -170,7 +170,7 @@ async fn operations_get_their_first_answers_across_moves_deletions_and_namesakes
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_of_a_restore_that_found_equal_pages_keeps_later_writes() {
-    let cells = Cells::start(PROGRAM, &THREE[..1]).await;
+    let cells = Cells::start(node_program(), &THREE[..1]).await;
     let (api, mut all) = (cells.api(0).await, Operations::default());
     all.perform(&api, Method::POST, "", json!({ "name": "shop" }))
         .await;
@@ -188,7 +188,7 @@ async fn retry_of_a_restore_that_found_equal_pages_keeps_later_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn creation_in_a_cell_that_was_drained_since_gets_its_first_answer() {
-    let cells = Cells::start(PROGRAM, THREE).await;
+    let cells = Cells::start(node_program(), THREE).await;
     let (api, mut all) = (cells.api(0).await, Operations::default());
     all.perform(&api, Method::POST, "", json!({ "name": "shop", "cell": 1 }))
         .await;
@@ -206,7 +206,7 @@ async fn creation_in_a_cell_that_was_drained_since_gets_its_first_answer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_of_a_move_does_not_undo_a_later_one() {
-    let cells = Cells::start(PROGRAM, &THREE[..2]).await;
+    let cells = Cells::start(node_program(), &THREE[..2]).await;
     cells.create("shop", 0).await;
     let api = cells.api(0).await;
     let start =
@@ -250,7 +250,7 @@ async fn write_three_times(api: &Api) -> [Reply; 3] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_do_not_run_again_in_an_undeleted_database_or_in_a_namesake() {
-    let mut cells = Cells::start(PROGRAM, THREE).await;
+    let mut cells = Cells::start(node_program(), THREE).await;
     cells.create("shop", 0).await;
     let api = cells.api(0).await;
     let check_refused = async |rows: u32| {

@@ -10,12 +10,11 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tidemark_deploy::{Direction, Link, Relay};
-use tidemark_gateway::{Claims, SigningKey};
 use tidemark_protocol::Right;
-use tidemark_tests::{Api, Cells, Node, wait};
+use tidemark_tests::{Api, Cells, Claims, Node, SigningKey, wait};
 
 use self::tour::{SCHEMA, Tour};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Two cells that want tokens, a replica with all copies of the second, and one without a catalogue.
 struct Secured {
@@ -33,7 +32,8 @@ impl Secured {
         );
         std::fs::write(&keys, key.public_pem()).expect("write the key");
         let flags = ["--token-key-file", &keys.path().display().to_string()];
-        let mut cells = Cells::with_flags(PROGRAM, &[("ENAM", 1), ("WEUR", voters)], &flags).await;
+        let mut cells =
+            Cells::with_flags(node_program(), &[("ENAM", 1), ("WEUR", voters)], &flags).await;
         cells.add_replica("WEUR", 1, &[]).await;
         cells.add_replica("APAC", 0, &["--copies", "asked"]).await;
         Self {
@@ -250,7 +250,7 @@ async fn no_request_fails_while_its_database_moves_there_and_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn write_whose_answer_is_lost_before_a_move_is_answered_by_the_new_cell() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.create("shop", 1).await;
     let (any, source) = (([127, 0, 0, 1], 0).into(), cells.voters[1][0].address());
     let relay = Relay::start(any, source, Link::default(), 0)
@@ -286,7 +286,7 @@ async fn write_whose_answer_is_lost_before_a_move_is_answered_by_the_new_cell() 
 /// The frozen leader takes the write and never answers. The killed one refuses connections.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_count_once_across_elections_in_a_far_cell() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 3)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 3)]).await;
     cells.create("shop", 1).await;
     let api = cells.api(0).await;
     let write = async || {
@@ -322,7 +322,7 @@ async fn writes_count_once_across_elections_in_a_far_cell() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_cells_serve_while_the_home_and_a_nodes_own_cell_are_away() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 3), ("APAC", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 3), ("APAC", 1)]).await;
     cells.add_replica("ENAM", 0, &[]).await;
     cells.add_replica("WEUR", 1, &["--copies", "asked"]).await;
     for (name, cell) in [("cold", 2), ("moved", 0), ("reused", 1)] {

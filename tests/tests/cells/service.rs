@@ -6,11 +6,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
-use tidemark_gateway::{Claims, SigningKey};
 use tidemark_protocol::Right;
-use tidemark_tests::{Api, Cells, Node, Reply};
+use tidemark_tests::{Api, Cells, Claims, Node, Reply, SigningKey};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 pub(crate) const SEED: &str = "CREATE TABLE plans (name TEXT); INSERT INTO plans VALUES ('free')";
 
@@ -52,7 +51,7 @@ impl Service {
         let private = NamedTempFile::new().unwrap();
         std::fs::write(&private, key.private_pem()).unwrap();
         let minting = ["--token-signing-key", &private.path().display().to_string()];
-        let mut cells = Cells::with_flags(PROGRAM, &[], &flags).await;
+        let mut cells = Cells::with_flags(node_program(), &[], &flags).await;
         for (cell, (region, voters)) in regions.iter().enumerate() {
             cells
                 .add_cell(region, *voters, if cell == 0 { &minting } else { &[] })

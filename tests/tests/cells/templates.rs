@@ -8,8 +8,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Cells, Node, Point, Reply, wait};
 
-use crate::PROGRAM;
 use crate::names::{listed, send};
+use crate::node_program;
 use crate::project::Project;
 use crate::service::{SEED, Service, ask};
 
@@ -33,7 +33,7 @@ async fn is_held(node: &Node) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_is_placed_like_a_new_database_within_the_jurisdiction_of_its_template() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let (home, api) = (&cells.voters[0][0], cells.api(0).await);
     let open = json!({ "name": "open", "cell": 1, "size_limit": 1 << 20 });
     let bound = json!({ "name": "bound", "jurisdiction": "eu" });
@@ -123,7 +123,7 @@ async fn a_copy_is_placed_like_a_new_database_within_the_jurisdiction_of_its_tem
 
 /// Returns the migrations that a database has, which was being copied during a rollout that ended with success.
 async fn copy_during_a_rollout(regions: &[(&str, usize)], is_sabotaged: bool) -> usize {
-    let mut cells = Cells::start(PROGRAM, regions).await;
+    let mut cells = Cells::start(node_program(), regions).await;
     let (project, last) = (Project::new(&cells.voters[0][0]), regions.len() - 1);
     cells.create("template", 0).await;
     project.add("1_init.sql", SEED);
@@ -175,7 +175,7 @@ async fn a_rollout_misses_no_copy_unless_that_reads_its_template_before_it_has_i
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_during_a_copy_leaves_the_name_free() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.create("template", 0).await;
     let api = cells.api(0).await;
     api.query("template", SEED).ok().await;

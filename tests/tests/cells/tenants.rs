@@ -8,8 +8,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Node, wait};
 
-use crate::PROGRAM;
 use crate::names::{result, send};
+use crate::node_program;
 
 const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
 const KIB: u64 = 1024;
@@ -44,7 +44,7 @@ async fn fill(api: &Api, database: &str) -> (u64, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_size_limit_is_exact_and_outlasts_moves_deletions_and_restarts() {
-    let mut cells = Cells::with_flags(PROGRAM, TWO, &["--database-size", "96KiB"]).await;
+    let mut cells = Cells::with_flags(node_program(), TWO, &["--database-size", "96KiB"]).await;
     let (api, home) = (cells.api(0).await, &cells.voters[0][0]);
     run(home, "db create shop --cell 0 --size-limit 32KiB").await;
     cells.create("plain", 0).await;
@@ -110,7 +110,7 @@ async fn a_size_limit_is_exact_and_outlasts_moves_deletions_and_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn top_names_a_moved_database_while_its_statement_still_runs() {
-    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let mut cells = Cells::start(node_program(), TWO).await;
     for name in ["report", "writer", "idle"] {
         cells.create(name, 0).await;
         let table = "CREATE TABLE t AS SELECT 1 AS v";

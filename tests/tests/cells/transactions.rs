@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, wait};
 use tokio_tungstenite::connect_async;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 
 async fn with_shop() -> (Cells, Api) {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.create("shop", 0).await;
     let api = cells.api(0).await;
     api.query("shop", "CREATE TABLE t(v)").ok().await;

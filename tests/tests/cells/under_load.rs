@@ -6,7 +6,7 @@ use serde_json::Value;
 use tidemark_tests::history::History;
 use tidemark_tests::{Api, Cells, Load, LongTimeouts, Node, Seed, Workload, rounds, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const DATABASE: &str = Workload::DATABASE;
 
@@ -50,7 +50,7 @@ async fn ask_to_move(api: &Api, target: usize) -> Option<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_while_a_database_moves_there_and_back() {
-    let long = LongTimeouts::new(PROGRAM, 30);
+    let long = LongTimeouts::new(node_program(), 30);
     let cells = two_cells(&long.program()).await;
     let nodes = Vec::from_iter(cells.nodes());
     let mut workload = Workload::patient_at(&nodes, Seed::of("moves"), heavy_load(0)).await;
@@ -74,7 +74,7 @@ async fn no_request_fails_while_a_database_moves_there_and_back() {
 async fn moves_with_killed_leaders_lose_and_double_no_write() {
     let seed = Seed::of("moves with kills");
     let mut random = seed.stream(0);
-    let long = LongTimeouts::new(PROGRAM, 6);
+    let long = LongTimeouts::new(node_program(), 6);
     let mut cells = two_cells(&long.program()).await;
     let mut workload = Workload::at(&Vec::from_iter(cells.nodes()), seed, heavy_load(1)).await;
     for round in 1..=rounds(4) {
@@ -100,7 +100,7 @@ async fn moves_with_killed_leaders_lose_and_double_no_write() {
 /// With `TIDEMARK_ROUNDS=60` the home is away for more than a minute.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_to_other_cells_fails_while_the_home_is_away() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1), ("APAC", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1), ("APAC", 1)]).await;
     cells.add_replica("OC", 0, &[]).await;
     cells.create(DATABASE, 2).await;
     cells.move_to(DATABASE, 1).await;
@@ -117,7 +117,7 @@ async fn no_request_to_other_cells_fails_while_the_home_is_away() {
 
 async fn upgrade(node: &mut Node) {
     node.stop().await;
-    node.set_program(PROGRAM.as_ref());
+    node.set_program(node_program().as_ref());
     node.start();
     node.ready().await;
 }
@@ -142,7 +142,7 @@ async fn make_leader(cells: &Cells, at: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_cluster_restarts_node_by_node_and_then_gets_a_second_cell() {
     let old = std::env::var("TIDEMARK_OLD_PROGRAM");
-    let mut cells = Cells::start(old.as_deref().unwrap_or(PROGRAM), &[("ENAM", 3)]).await;
+    let mut cells = Cells::start(old.as_deref().unwrap_or(node_program()), &[("ENAM", 3)]).await;
     cells.add_replica("APAC", 0, &[]).await;
     cells.api(0).await.create(DATABASE).await;
     let nodes = Vec::from_iter(cells.nodes());
@@ -159,7 +159,7 @@ async fn a_busy_cluster_restarts_node_by_node_and_then_gets_a_second_cell() {
             workload.progress(rounds(30), wait::SOON).await;
         }
     }
-    cells.program = PROGRAM.into();
+    cells.program = node_program().into();
     cells.add_cell("WEUR", 1, &[]).await;
     for cell in [1, 0, 1] {
         cells.move_to(DATABASE, cell).await;

@@ -6,8 +6,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells};
 
-use crate::PROGRAM;
 use crate::names::send;
+use crate::node_program;
 use crate::project::Project;
 
 const WRITE: &str = "INSERT INTO users (email) VALUES ('new')";
@@ -36,7 +36,7 @@ async fn users(api: &Api, database: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_databases_without_later_writes_go_back() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let names = [
         "template",
         "t-idle",
@@ -104,7 +104,7 @@ async fn only_databases_without_later_writes_go_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn migrations_go_back_from_the_last_on_and_never_over_a_write() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let (project, api) = (migrated(&cells, &["shop"]).await, cells.api(0).await);
     project.add("3_index.sql", "CREATE INDEX by_email ON users (email)");
     project.ok("migrations apply shop", &[]).await;
@@ -152,7 +152,7 @@ async fn migrations_go_back_from_the_last_on_and_never_over_a_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_migration_that_has_run_again_goes_back_to_the_state_before_its_last_run() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let (project, api) = (migrated(&cells, &["shop"]).await, cells.api(0).await);
     project.add("3_purge.sql", "DELETE FROM users");
     for rows in 1..=3 {

@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 use crate::project::Project;
 
 const TOTALS: &str = "SELECT region, sum(reads) AS reads, sum(writes) AS writes, sum(failures) AS failures, sum(rows_written) AS written \
@@ -17,7 +17,7 @@ async fn totals(api: &Api) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn usage_counts_once_for_the_region_of_the_client_through_retries_moves_and_kills() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.add_replica("APAC", 0, &[]).await;
     cells.create("shop", 0).await;
     let (home, replica) = (cells.api(0).await, cells.replicas[0].api());
@@ -116,7 +116,7 @@ async fn usage_counts_once_for_the_region_of_the_client_through_retries_moves_an
 
 #[tokio::test(flavor = "multi_thread")]
 async fn database_follows_three_clear_days_and_does_not_return_within_a_week() {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let (home, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     project.ok("usage collect", &[]).await;
     // The writes from ENAM, WEUR and APAC on the last days, yesterday first.

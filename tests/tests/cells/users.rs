@@ -7,7 +7,7 @@ use tidemark_client::CellId;
 use tidemark_protocol::cluster::{CLUSTER_PATH, ClusterMap, ParentId};
 use tidemark_tests::{Cells, Cluster, Node, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const CELLS: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
 
@@ -27,7 +27,7 @@ async fn check(cells: &Cells, line: &str, expected: Result<&str, &str>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_place_move_and_cancel_and_say_why_not() {
-    let mut cells = Cells::start(PROGRAM, CELLS).await;
+    let mut cells = Cells::start(node_program(), CELLS).await;
     for (line, expected) in [
         ("create shop --location weur", Ok("in WEUR (cell 1)")),
         ("list", Ok("WEUR (cell 1)")),
@@ -64,7 +64,7 @@ async fn map_when(node: &Node, fits: impl Fn(&ClusterMap) -> bool) -> ClusterMap
 
 #[tokio::test(flavor = "multi_thread")]
 async fn map_has_all_cells_and_children_and_outlasts_the_home() {
-    let mut cells = Cells::start(PROGRAM, CELLS).await;
+    let mut cells = Cells::start(node_program(), CELLS).await;
     cells.add_replica("APAC", 0, &[]).await;
     let parent_url = cells.replicas[0].url();
     cells.add_replica("OC", 0, &["--parent", &parent_url]).await;
@@ -109,7 +109,7 @@ async fn map_has_all_cells_and_children_and_outlasts_the_home() {
 async fn database_of_a_key_follows_its_user_and_the_limit_stays_exact() {
     const LIMIT: u32 = 70;
 
-    let cells = Cells::start(PROGRAM, CELLS).await;
+    let cells = Cells::start(node_program(), CELLS).await;
     let clients = [0, 1].map(|cell| Cluster::client(&cells.voters[cell][0]));
     let limiters = [0, 1].map(|cell| {
         let hour = Duration::from_secs(3600);

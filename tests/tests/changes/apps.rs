@@ -9,7 +9,7 @@ use reqwest::{Method, Url};
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Issuer, Node, Reply, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const SCHEMA: &str = "\
     CREATE TABLE members (user TEXT, list TEXT, PRIMARY KEY (user, list));
@@ -56,7 +56,7 @@ impl Site {
         let notes = format!("database = 'notes'\n{}", Issuer::NO_LIMITS);
         let issuer = Issuer::new(&[&[("notes", &*notes)], more].concat());
         let [apps, token] = issuer.flags();
-        let mut cells = Cells::with_flags(PROGRAM, cells, &[&apps, &token]).await;
+        let mut cells = Cells::with_flags(node_program(), cells, &[&apps, &token]).await;
         cells.add_replica("APAC", 0, &[]).await;
         let site = Self { cells, issuer };
         site.create("notes").await;

@@ -4,12 +4,11 @@ use std::process::Command;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_gateway::{Claims, QueryClaim};
 use tidemark_protocol::crc::MessageCrc;
 use tidemark_protocol::live::ETag;
-use tidemark_tests::{Cells, Node, QueryTokens, Reply, program, wait};
+use tidemark_tests::{Cells, Claims, Node, QueryClaim, QueryTokens, Reply, program, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const OWNER: (&str, &str) = QueryTokens::OWNER;
 const SQL: &str = QueryTokens::SQL;
@@ -49,7 +48,7 @@ async fn until_a_request_waits(node: &Node) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etag_names_the_rows_at_every_node_and_in_every_encoding() {
-    let chat = QueryTokens::start(PROGRAM, &[]).await;
+    let chat = QueryTokens::start(node_program(), &[]).await;
     let (primary, replica) = (&chat.cluster.primary, &chat.cluster.replicas[0]);
     let lobby = QueryTokens::room("lobby", &[]);
     let first = get(primary, &lobby, &[OWNER]).await;
@@ -136,7 +135,7 @@ async fn etag_names_the_rows_at_every_node_and_in_every_encoding() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answer_is_public_only_if_its_url_says_everything() {
-    let chat = QueryTokens::start(PROGRAM, &["--allow-origin", "https://app.example"]).await;
+    let chat = QueryTokens::start(node_program(), &["--allow-origin", "https://app.example"]).await;
     let (primary, replica) = (&chat.cluster.primary, &chat.cluster.replicas[0]);
     let token = chat.token(SQL, 5, 30);
     let token = ("token", &*token);
@@ -225,10 +224,10 @@ async fn answer_is_public_only_if_its_url_says_everything() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_opens_its_query_until_it_is_revoked_and_is_never_logged() {
-    let chat = QueryTokens::start(PROGRAM, &[]).await;
+    let chat = QueryTokens::start(node_program(), &[]).await;
     let node = &chat.cluster.primary;
     chat.create(json!({ "name": "other" })).await;
-    let mut create = Command::new(PROGRAM);
+    let mut create = Command::new(node_program());
     create.args([
         "token",
         "create",
@@ -303,7 +302,7 @@ async fn token_opens_its_query_until_it_is_revoked_and_is_never_logged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_poll_ends_with_a_change_its_deadline_or_its_node() {
-    let mut chat = QueryTokens::start(PROGRAM, &["--requests", "2"]).await;
+    let mut chat = QueryTokens::start(node_program(), &["--requests", "2"]).await;
     let replica = &chat.cluster.replicas[0];
     let token = chat.token(SQL, 5, 30);
     let poll =
@@ -336,7 +335,7 @@ async fn long_poll_ends_with_a_change_its_deadline_or_its_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_poll_follows_a_move_and_reads_fetch_a_copy_on_demand() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.add_replica("APAC", 0, &["--copies", "asked"]).await;
     cells.create("shop", 0).await;
     let (source, replica) = (&cells.voters[0][0], &cells.replicas[0]);

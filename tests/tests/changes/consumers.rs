@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, v); CREATE TABLE other (x)";
 
@@ -33,7 +33,7 @@ async fn write(database: &Database, sql: &str) -> String {
 
 /// A node with a database, and a folder for the program.
 async fn shop() -> (Cluster, Database, tempfile::TempDir) {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     cluster.primary.api().create("shop").await;
     let database = Cluster::client(&cluster.primary).database("shop");
     write(&database, SCHEMA).await;
@@ -52,7 +52,7 @@ struct Running {
 
 impl Running {
     fn start<'w>(node: &Node, folder: &Path, words: impl IntoIterator<Item = &'w str>) -> Self {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(node_program());
         command.args(words).args(["--url", &node.url()]);
         command.env("TIDEMARK_WEBHOOK_SECRET", "A".repeat(32));
         command.current_dir(folder).kill_on_drop(true);
@@ -90,7 +90,7 @@ async fn client_follows_a_replica_over_tls_until_the_database_is_deleted() {
         voters: 1,
         ..Layout::default()
     };
-    let cell = Cell::encrypted(PROGRAM, layout, &Authority::found(folder.path())).await;
+    let cell = Cell::encrypted(node_program(), layout, &Authority::found(folder.path())).await;
     let client = cell.client(1);
     client.create_database("shop").await.expect("a database");
     let database = client.database("shop");
@@ -221,7 +221,7 @@ async fn interrupted_net_change_is_finished_first_and_on_a_new_line() {
     std::fs::write(&path, "{\"cut").expect("write the file");
     for _ in 0..2 {
         let out = std::fs::File::options().append(true).open(&path);
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(node_program());
         command
             .args(words.split(' '))
             .args(["--url", &cluster.primary.url()]);

@@ -16,7 +16,7 @@ use tidemark_tests::{Cell, Layout, Seed, rounds, wait};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// `wide` does not fit one message, so a snapshot and an update of it come in parts.
 const SCHEMA: &str = "
@@ -43,7 +43,7 @@ async fn every_change_comes_once_and_in_order_and_no_answer_goes_back() {
         replicas: 2,
         ..Layout::default()
     };
-    let mut cell = Cell::of(PROGRAM, layout).await;
+    let mut cell = Cell::of(node_program(), layout).await;
     let urls: Vec<_> = cell.nodes().map(|node| node.url()).collect();
     let client = cell.client(0);
     client.create_database("shop").await.expect("a database");

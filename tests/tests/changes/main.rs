@@ -8,5 +8,4 @@ mod past;
 mod queries;
 mod routes;
 
-/// The `tidemark` program as cargo built it for these tests.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");
+use tidemark_tests::node_program;

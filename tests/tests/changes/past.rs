@@ -11,7 +11,7 @@ use tidemark_tests::{
     Api, Cell, Cells, Cluster, Layout, Node, TransferTool, flip_bit, program, wait,
 };
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// The short bookmark of the empty database.
 const EMPTY: &str = "1.0";
@@ -136,7 +136,7 @@ fn lone_voter(home: &Path, name: &str) -> Node {
     std::fs::create_dir(home.join(name)).expect("make a directory");
     Node::new(
         name,
-        PROGRAM.as_ref(),
+        node_program().as_ref(),
         &home.join(name),
         vec!["primary".to_owned()],
     )
@@ -160,7 +160,7 @@ async fn quiet_moment() -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replayed_events_equal_the_live_ones_through_a_restore_and_an_import() {
-    let cell = Cell::start(PROGRAM).await;
+    let cell = Cell::start(node_program()).await;
     let leader = &cell.voters[cell.leader().await];
     let api = leader.api();
     api.create("shop").await;
@@ -202,7 +202,7 @@ async fn a_voter_with_a_gap_asks_the_others_and_waits_for_one_that_is_away() {
         replicas: 0,
         relays: false,
     };
-    let mut cell = Cell::of(PROGRAM, layout).await;
+    let mut cell = Cell::of(node_program(), layout).await;
     let leader = cell.leader().await;
     let [other, keeper] = [1, 2].map(|step| (leader + step) % 3);
     let uuid = cell.voters[leader].api().create("shop").await;
@@ -244,7 +244,7 @@ async fn a_voter_with_a_gap_asks_the_others_and_waits_for_one_that_is_away() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_from_before_moves_there_and_back_gets_each_transaction() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 3)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 3)]).await;
     cluster.create("shop", 0).await;
     let home = &cluster.voters[0][0];
     let mut counter = Counter::begin(home).await;
@@ -274,7 +274,7 @@ async fn a_cursor_from_before_moves_there_and_back_gets_each_transaction() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_branch_and_an_undeleted_database_begin_with_all_rows() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let (node, client) = (&cluster.primary, Cluster::client(&cluster.primary));
     node.api().create("shop").await;
     let parent = Counter::begin(node).await;
@@ -352,7 +352,7 @@ async fn a_stream_crosses_recoveries_and_refuses_what_they_lost() {
         let time = quiet_moment().await;
         lost.push(lose(&node).await);
         node.stop().await;
-        let (archive, mut restore) = (node.data().join("archive"), Command::new(PROGRAM));
+        let (archive, mut restore) = (node.data().join("archive"), Command::new(node_program()));
         node = lone_voter(home.path(), name);
         restore
             .args(["restore", "--at", &time, "--from"])

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const WRITERS: u64 = 6;
 const WRITES: u64 = 40;
@@ -31,7 +31,7 @@ type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_answers_of_a_socket_are_those_at_its_bookmark() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     let (api, replica) = (&cluster.primary.api(), &cluster.replicas[0]);
     api.create("chat").await;
     let created = api.query("chat", SCHEMA).ok().await.bookmark();

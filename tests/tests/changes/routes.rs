@@ -6,16 +6,16 @@ use std::time::{Duration, SystemTime};
 use futures_util::{SinkExt, StreamExt};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_gateway::{Claims, QueryClaim};
 use tidemark_protocol::Right;
 use tidemark_tests::{
-    Api, Authority, Cell, Cells, Cluster, Layout, Node, Place, QueryTokens, wait,
+    Api, Authority, Cell, Cells, Claims, Cluster, Layout, Node, Place, QueryClaim, QueryTokens,
+    wait,
 };
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const WAIT_MAX: Duration = Duration::from_secs(40);
 const TABLE: &str = "CREATE TABLE t (n INTEGER PRIMARY KEY)";
@@ -223,7 +223,7 @@ fn claims(id: &str, database: Option<&str>) -> Claims {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_expiry_and_deletion_end_what_is_open() {
-    let locked = QueryTokens::start(PROGRAM, &[]).await;
+    let locked = QueryTokens::start(node_program(), &[]).await;
     let (primary, replica) = (&locked.cluster.primary, &locked.cluster.replicas[0]);
     let check = async |node, name| {
         let since = create(primary, name).await;
@@ -262,7 +262,7 @@ async fn revocation_expiry_and_deletion_end_what_is_open() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_watch_of_a_socket_has_only_what_its_own_token_allows() {
-    let locked = QueryTokens::start(PROGRAM, &[]).await;
+    let locked = QueryTokens::start(node_program(), &[]).await;
     let (primary, replica) = (&locked.cluster.primary, &locked.cluster.replicas[0]);
     let check = async |name: &str, jurisdiction: Option<&str>| {
         let uuid = locked
@@ -309,7 +309,7 @@ async fn each_watch_of_a_socket_has_only_what_its_own_token_allows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_has_lost_its_source_says_so_and_continues() {
-    let mut cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let mut cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     let mut all = Vec::new();
     for name in ["copied", "bound"] {
         let since = create(&cluster.primary, name).await;
@@ -336,7 +336,7 @@ async fn replica_that_has_lost_its_source_says_so_and_continues() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_a_live_query_reads_count_for_its_token() {
-    let locked = QueryTokens::start(PROGRAM, &["--token-rows", "100"]).await;
+    let locked = QueryTokens::start(node_program(), &["--token-rows", "100"]).await;
     let node = &locked.cluster.primary;
     let token = locked.key.sign(&claims("greedy", Some("chat")));
     let rows = json!(vec![0; 100]);
@@ -364,7 +364,7 @@ async fn relays_work_over_tls() {
         voters: 1,
         ..Layout::default()
     };
-    let cell = Cell::encrypted(PROGRAM, layout, &Authority::found(folder.path())).await;
+    let cell = Cell::encrypted(node_program(), layout, &Authority::found(folder.path())).await;
     create(&cell.voters[0], "bound").await;
     let at = insert(&cell.voters[0], "bound").await;
     for (route, row) in [
@@ -386,7 +386,7 @@ async fn relays_work_over_tls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn relays_follow_an_election() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 3)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 3)]).await;
     cells.add_replica("APAC", 0, &[]).await;
     let leader = cells.leader(0).await;
     let since = create(&cells.voters[0][leader], "bound").await;
@@ -398,7 +398,7 @@ async fn relays_follow_an_election() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_outlast_moves_and_pass_to_a_copy_that_arrives() {
-    let mut cells = Cells::start(PROGRAM, &[("WEUR", 1), ("ENAM", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("WEUR", 1), ("ENAM", 1)]).await;
     cells.add_replica("APAC", 0, &["--copies=asked"]).await;
     cells.create("shop", 0).await;
     let home = &cells.voters[0][0];
@@ -425,7 +425,7 @@ async fn connections_outlast_moves_and_pass_to_a_copy_that_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_outlast_a_lost_cell_unless_they_saw_a_lost_write() {
-    let mut cells = Cells::start(PROGRAM, &[("WEUR", 1), ("ENAM", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("WEUR", 1), ("ENAM", 1)]).await;
     let mut bookmarks = Vec::new();
     for name in ["whole", "cut"] {
         cells.create(name, 1).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidemark_tests::{free_ports, program};
 
 use crate::npm_project::{NpmProject, sources};
-use crate::{PROGRAM, console, npm};
+use crate::{console, node_program, npm};
 
 const OF_EACH_EXAMPLE: [&str; 10] = [
     "package.json",
@@ -42,7 +42,13 @@ async fn test_example(folder: &str, source: &str) {
         return;
     };
     let mut test = Command::new("npm");
-    test.args(["test", "--", PROGRAM, browser, &free_ports(4).to_string()]);
+    test.args([
+        "test",
+        "--",
+        node_program(),
+        browser,
+        &free_ports(4).to_string(),
+    ]);
     run(
         home.path(),
         test.args(std::env::var_os("TIDEMARK_PICTURES")),
@@ -103,6 +109,10 @@ async fn tokens_of_providers_work_unchanged() {
         Command::new(&node).arg("node_modules/.bin/tsc"),
     )
     .await;
-    let words = ["test/providers.mjs", PROGRAM, &free_ports(2).to_string()];
+    let words = [
+        "test/providers.mjs",
+        node_program(),
+        &free_ports(2).to_string(),
+    ];
     run(project.path(), Command::new(&node).args(words)).await;
 }

@@ -26,7 +26,7 @@ use tidemark_tests::{Cell, Cells, Cluster, Layout, Node, Place};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::PROGRAM;
+use crate::node_program;
 use crate::npm_project::{NpmProject, sources};
 
 /// Where the console's sources are.
@@ -176,7 +176,7 @@ async fn console_of_a_replica_runs_queries_and_shows_how_a_region_falls_behind()
         Place::at("WEUR", Duration::from_millis(20)),
         Place::at("APAC", Duration::from_millis(40)),
     ];
-    let mut cluster = Cluster::start(PROGRAM, &places).await;
+    let mut cluster = Cluster::start(node_program(), &places).await;
     let url = cluster.replicas[0].url();
     if let Some(script) = Script::start("cluster", &url).await {
         let mut script = script.wants("delay").await;
@@ -190,7 +190,11 @@ async fn console_of_a_replica_runs_queries_and_shows_how_a_region_falls_behind()
 /// At stake: what a person sees of a table is what it holds, and nothing is lost by a slip.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_are_browsed_explained_saved_and_dropped_by_name() {
-    let cluster = Cluster::start(PROGRAM, &[Place::at("WEUR", Duration::from_millis(20))]).await;
+    let cluster = Cluster::start(
+        node_program(),
+        &[Place::at("WEUR", Duration::from_millis(20))],
+    )
+    .await;
     if let Some(script) = Script::start("desk", &cluster.replicas[0].url()).await {
         script.ends().await;
     }
@@ -199,7 +203,7 @@ async fn tables_are_browsed_explained_saved_and_dropped_by_name() {
 /// At stake: a day's work, with its mistakes, needs nothing but a browser.
 #[tokio::test(flavor = "multi_thread")]
 async fn user_works_for_a_day_at_a_desk_and_on_a_phone() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     if let Some(script) = Script::start("day", &cluster.primary.url()).await {
         script.ends().await;
     }
@@ -208,7 +212,7 @@ async fn user_works_for_a_day_at_a_desk_and_on_a_phone() {
 /// At stake: one database is found among many, and none passes for current that lacks a migration or did not answer.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_databases_are_searched_sorted_and_checked_for_migrations() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     if let Some(script) = Script::start("all", &cluster.primary.url()).await {
         script.ends().await;
     }
@@ -217,7 +221,7 @@ async fn all_databases_are_searched_sorted_and_checked_for_migrations() {
 /// At stake: the grid reaches every row, and an edit changes exactly what the user saw and meant.
 #[tokio::test(flavor = "multi_thread")]
 async fn grid_scrolls_through_a_million_rows_and_edits_awkward_tables() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     if let Some(script) = Script::start("grid", &cluster.primary.url()).await {
         script.ends().await;
     }
@@ -226,7 +230,7 @@ async fn grid_scrolls_through_a_million_rows_and_edits_awkward_tables() {
 /// At stake: the grid shows what others write, and never moves an edit or a selection to another row.
 #[tokio::test(flavor = "multi_thread")]
 async fn grid_follows_changes_and_says_when_it_cannot() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     if let Some(script) = Script::start("live", &cluster.primary.url()).await {
         script.ends().await;
     }
@@ -234,7 +238,7 @@ async fn grid_follows_changes_and_says_when_it_cannot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn console_shows_who_leads_after_the_leader_died() {
-    let mut cell = Cell::of(PROGRAM, Layout::default()).await;
+    let mut cell = Cell::of(node_program(), Layout::default()).await;
     let url = cell.replicas[0].url();
     let Some(script) = Script::start("cell", &url).await else {
         return;
@@ -251,7 +255,7 @@ async fn console_of_a_voter_shows_the_state_of_its_history() {
     let home = tempfile::tempdir().expect("a directory");
     let place = format!("file://{}", home.path().join("copies").display());
     let words = ["primary", "--backup", &place].map(str::to_owned).into();
-    let mut node = Node::new("voter", PROGRAM.as_ref(), home.path(), words);
+    let mut node = Node::new("voter", node_program().as_ref(), home.path(), words);
     node.start();
     node.ready().await;
     if let Some(script) = Script::start("backup", &node.url()).await {
@@ -261,7 +265,7 @@ async fn console_of_a_voter_shows_the_state_of_its_history() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn console_shows_cells_a_far_database_and_its_move() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.create("far", 1).await;
     let Some(script) = Script::start("cells", &cells.voters[0][0].url()).await else {
         return;

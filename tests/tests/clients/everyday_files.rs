@@ -100,7 +100,7 @@ async fn ten_files_come_out_equal_by_program_shell_and_console() {
     if !sqlite3::available() {
         return;
     }
-    let cluster = Cluster::start(crate::PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(crate::node_program(), &[Place::near("WEUR")]).await;
     let node = &cluster.replicas[0];
     let folder = tempfile::tempdir().expect("make a directory");
     let folder = folder.path();
@@ -137,7 +137,7 @@ async fn ten_files_come_out_equal_by_program_shell_and_console() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_with_a_parent_key_after_its_rows_is_imported_and_checked() {
-    let cluster = Cluster::start(crate::PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(crate::node_program(), &[Place::near("WEUR")]).await;
     let folder = tempfile::tempdir().expect("make a directory");
     let (node, folder) = (&cluster.replicas[0], folder.path());
     let write = |author: &str| {

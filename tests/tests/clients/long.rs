@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tidemark_tests::{Cell, Layout, program};
 
-use crate::PROGRAM;
 use crate::libsql::embedded::{self, Replica, fill};
+use crate::node_program;
 
 const LONG_WAIT: Duration = Duration::from_secs(20 * 60);
 const ALONE: Layout = Layout {
@@ -43,7 +43,7 @@ async fn of_both() -> [Replica; 2] {
 }
 
 async fn filled(layout: Layout) -> Cell {
-    let cell = Cell::of(PROGRAM, layout).await;
+    let cell = Cell::of(node_program(), layout).await;
     fill(&cell.voters[cell.leader().await]).await;
     cell
 }

@@ -17,5 +17,4 @@ mod recipes;
 mod schemathesis;
 mod tenants;
 
-/// The `tidemark` program as cargo built it for these tests.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");
+use tidemark_tests::node_program;

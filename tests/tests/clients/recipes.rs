@@ -15,7 +15,7 @@ use tidemark_tests::{Api, free_ports, wait};
 
 use crate::d1::worker::{WORKERD, Worker};
 use crate::npm_project::{NpmProject, sources};
-use crate::{PROGRAM, npm, python};
+use crate::{node_program, npm, python};
 
 const PAGE: &str = include_str!("../../../docs/use/recipes.md");
 /// Longest that one step may take, on a busy machine.
@@ -31,7 +31,7 @@ struct Sample {
 impl Sample {
     async fn start() -> Self {
         let (home, port) = (tempfile::tempdir().expect("a directory"), free_ports(3));
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(node_program());
         command.args(["dev", "--port", &port.to_string()]);
         command.current_dir(home.path()).stdout(Stdio::null());
         let sample = Self {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidemark_tests::{free_ports, program};
 
-use crate::PROGRAM;
+use crate::node_program;
 use crate::npm_project::{NpmProject, sources};
 
 const SOURCES: &str = "examples/tenants";
@@ -37,7 +37,7 @@ async fn customers_are_signed_up_migrated_billed_suspended_and_erased() {
     };
     let mut test = Command::new("npm");
     test.current_dir(home.path())
-        .args(["test", "--", PROGRAM, &free_ports(4).to_string()]);
+        .args(["test", "--", node_program(), &free_ports(4).to_string()]);
     let ran = program::run(&mut test, RUN_WAIT).await.expect("run npm");
     assert!(ran.success(), "{}\n{}", ran.out, ran.err);
 }

@@ -5,7 +5,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cluster, HttpConnection, Place, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// D1's words to whoever would begin or end a transaction.
 const TRANSACTION: &str = "each request is one transaction";
@@ -169,7 +169,7 @@ fn cases(foreign_bookmark: &str, bookmark: &str) -> Vec<Case> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_requests_are_named_and_change_nothing() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let primary = cluster.primary.api();
     primary.create("good").await;
     primary.create("other").await;
@@ -230,7 +230,7 @@ async fn bad_requests_are_named_and_change_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn statement_past_its_deadline_is_stopped() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let primary = cluster.primary.api();
     primary.create("good").await;
     let bookmark = primary
@@ -305,7 +305,7 @@ async fn statement_past_its_deadline_is_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_things_are_named() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     cluster.primary.api().create("taken").await;
     cluster.settled(wait::SOON).await;
     let nobody = "3fa85f64-5717-4562-b3fc-2c963f66afa6";
@@ -396,7 +396,7 @@ async fn unknown_things_are_named() {
 /// A bookmark of a state that was lost: the primary was put back to an older copy of its directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn bookmark_of_a_lost_future_is_refused() {
-    let mut cluster = Cluster::start(PROGRAM, &[]).await;
+    let mut cluster = Cluster::start(node_program(), &[]).await;
     let api = cluster.primary.api();
     api.create("good").await;
     let kept = api

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tidemark_deploy::Relay;
 use tidemark_tests::{Api, LaggingCluster, Node, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const BOUND: Duration = Duration::from_secs(2);
 const COUNT: &str = "SELECT count(*) AS n FROM t";
@@ -54,7 +54,7 @@ async fn ask(api: &Api, on_miss: &str) -> Said {
 
 /// A primary with the table `t`, and a replica that answers for itself.
 async fn started() -> LaggingCluster {
-    let cluster = LaggingCluster::start(PROGRAM, 11).await;
+    let cluster = LaggingCluster::start(node_program(), 11).await;
     let primary = cluster.primary.api();
     primary.create("shop").await;
     primary

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use serde_json::Value;
 use tidemark_tests::{Cluster, Place, Seed, sqlite3, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Tables of the drawn script. Each but the first refers to the one before it.
 const TABLES: usize = 11;
@@ -88,7 +88,7 @@ pub(crate) async fn is_read_back(text: &str) {
     .collect();
     assert!(tables.len() > 10, "{tables:?}");
 
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let weur = cluster.replicas[0].api();
     weur.create("loaded").await;
     let loaded = weur.query("loaded", text).ok().await;
@@ -118,7 +118,7 @@ pub(crate) async fn is_read_back(text: &str) {
     assert_eq!(read(schema).await, sqlite3::rows(&expected, schema));
 
     cluster.verified(wait::SOON).await;
-    let mut verify = std::process::Command::new(PROGRAM);
+    let mut verify = std::process::Command::new(node_program());
     verify.arg("verify");
     for node in cluster.nodes() {
         verify.args(["--url", &node.url()]);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidemark_tests::{free_ports, signal, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Time for a dev cluster to load its sample, in an unoptimised build on a busy machine.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ impl Dev {
     async fn start_with(directory: &Path, port: u16, flags: &[&str]) -> Self {
         let printed = directory.join("printed");
         let output = File::create(&printed).expect("make a file for what dev prints");
-        let process = Command::new(PROGRAM)
+        let process = Command::new(node_program())
             .args([
                 "dev",
                 "--port",
@@ -120,7 +120,7 @@ async fn printed_lines_work_as_they_stand_and_data_stays() {
         .lines()
         .find_map(|line| line.strip_prefix("bookmark: "));
     assert_eq!(bookmark.map(str::len), Some(59), "{shown}");
-    let verify = shell(&dev.command(&format!("{PROGRAM} verify")));
+    let verify = shell(&dev.command(&format!("{} verify", node_program())));
     assert!(verify.contains("sample"), "{verify}");
     dev.stop().await;
 
@@ -137,7 +137,7 @@ async fn demonstration_of_the_readme_runs_as_printed() {
 
     let blocks = README.split("```console\n").skip(1);
     let blocks: Vec<_> = blocks.filter_map(|rest| rest.split("```").next()).collect();
-    assert_eq!(blocks[0], "cargo run --release\n");
+    assert_eq!(blocks[0], "cargo tidemark\n");
     if !tidemark_skip::is_installed("curl") {
         return;
     }
@@ -148,7 +148,7 @@ async fn demonstration_of_the_readme_runs_as_printed() {
         block
             .replace(":8788", &format!(":{}", port + 1))
             .replace(":8789", &format!(":{}", port + 2))
-            .replace("cargo run --release --", PROGRAM)
+            .replace("cargo tidemark", node_program())
     };
     // Whether the first read counts the new customer depends on the speed of the machine. The last one must.
     let shown = shell(&format!("set -euo pipefail\n{}", here(blocks[1])));
@@ -170,7 +170,7 @@ async fn second_dev_cluster_on_the_same_ports_says_what_to_do() {
     let directory = tempfile::tempdir().expect("make a temporary directory");
     let port = free_ports(3);
     let dev = Dev::start(directory.path(), port).await;
-    let second = Command::new(PROGRAM)
+    let second = Command::new(node_program())
         .args(["dev", "--port", &port.to_string(), "--data"])
         .arg(directory.path().join("other"))
         .output()
@@ -190,7 +190,7 @@ async fn cells_show_writes_before_and_after_a_move_at_every_start() {
         let text = dev.text();
         let leaders = text.split(" commits in ").skip(1).map(|rest| &rest[..4]);
         assert_eq!(Vec::from_iter(leaders), ["ENAM", "ENAM", "WEUR", "WEUR"]);
-        let shown = shell(&dev.command(&format!("{PROGRAM} db {command}")));
+        let shown = shell(&dev.command(&format!("{} db {command}", node_program())));
         assert!(shown.contains(" in WEUR (cell "), "{shown}");
         dev.stop().await;
     }

@@ -8,10 +8,10 @@ use tidemark_client::SessionStart;
 use tidemark_tests::{Cluster, Node, wait};
 use tokio::net::TcpStream;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 async fn limited(directory: &Path, role: &[&str]) -> Node {
-    let shell = ["-c", r#"ulimit -n 400 && exec "$0" "$@""#, PROGRAM];
+    let shell = ["-c", r#"ulimit -n 400 && exec "$0" "$@""#, node_program()];
     let words = [&shell, role, &["--region", "ENAM"]].concat();
     let words = words.into_iter().map(str::to_owned).collect();
     let mut node = Node::new(role[0], "sh".as_ref(), &directory.join(role[0]), words);

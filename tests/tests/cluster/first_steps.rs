@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidemark_tests::{Cluster, Place, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn write_through_one_region_is_read_at_another_by_its_bookmark() {
@@ -13,7 +13,7 @@ async fn write_through_one_region_is_read_at_another_by_its_bookmark() {
         Place::at("WEUR", Duration::from_millis(40)),
         Place::at("APAC", Duration::from_millis(90)),
     ];
-    let cluster = Cluster::start(PROGRAM, &places).await;
+    let cluster = Cluster::start(node_program(), &places).await;
     let [weur, apac] = [cluster.replicas[0].api(), cluster.replicas[1].api()];
 
     let uuid = weur.create("shop").await;
@@ -75,7 +75,7 @@ async fn write_through_one_region_is_read_at_another_by_its_bookmark() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_is_cut_off_is_stale_and_says_so() {
-    let mut cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let mut cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     let (primary, apac) = (cluster.primary.api(), cluster.replicas[0].api());
     let count = "SELECT count(*) AS n FROM t";
     primary.create("shop").await;
@@ -131,7 +131,7 @@ async fn replica_that_is_cut_off_is_stale_and_says_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_database_is_gone_everywhere() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let (primary, weur) = (cluster.primary.api(), cluster.replicas[0].api());
     let uuid = weur.create("shop").await;
     cluster.settled(wait::SOON).await;

@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, LaggingCluster, Reply, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 async fn create(api: &Api, body: Value) -> Reply {
     let headers = [("content-type", "application/json")];
@@ -23,7 +23,7 @@ async fn replicas_of(api: &Api, database: &str) -> Value {
 /// The cell is in ENAM, the replicas are elsewhere.
 #[tokio::test(flavor = "multi_thread")]
 async fn database_with_a_jurisdiction_is_made_and_held_in_that_alone() {
-    let mut cluster = LaggingCluster::start(PROGRAM, 12).await;
+    let mut cluster = LaggingCluster::start(node_program(), 12).await;
     let primary = cluster.primary.api();
     let replica = cluster.replicas[0].api();
 

@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 
 use tidemark_tests::{Api, Cell, Layout, free_ports, signal, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// More than a node that starts and stops has to say, by far.
 const WRITES: usize = 300;
@@ -26,7 +26,7 @@ async fn a_node_at_work_logs_no_line_for_each_write_and_stops_without_a_complain
     let directory = tempfile::tempdir().expect("a directory");
     let address = format!("127.0.0.1:{}", free_ports(1));
     let log = directory.path().join("log");
-    let process = Command::new(PROGRAM)
+    let process = Command::new(node_program())
         .args(["primary", "--region", "ENAM", "--listen", &address])
         .args(["--cluster-secret", "secret-of-the-test"])
         .arg("--data")
@@ -66,7 +66,7 @@ async fn a_node_at_work_logs_no_line_for_each_write_and_stops_without_a_complain
 /// The voters that are left miss the ones that have stopped, and so does the replica: that is no error of theirs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cell_that_is_stopped_reports_no_error() {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let api = cell.voters[0].api();
     api.create("app").await;
     api.query("app", "CREATE TABLE t (n)").ok().await;
@@ -89,7 +89,7 @@ async fn a_node_that_is_gone_costs_one_line_and_not_one_for_each_try() {
         voters: 1,
         ..Layout::default()
     };
-    let mut cell = Cell::of(PROGRAM, layout).await;
+    let mut cell = Cell::of(node_program(), layout).await;
     cell.voters[0].api().create("app").await;
     let replica = cell.replicas[0].api();
     let write = || {
@@ -128,7 +128,7 @@ async fn a_node_that_is_gone_costs_one_line_and_not_one_for_each_try() {
 async fn node_whose_log_nobody_reads_goes_on_and_counts_what_it_drops() {
     let directory = tempfile::tempdir().expect("a directory");
     let address = format!("127.0.0.1:{}", free_ports(1));
-    let process = Command::new(PROGRAM)
+    let process = Command::new(node_program())
         .args(["primary", "--region", "ENAM", "--listen", &address])
         .args([
             "--cluster-secret",

@@ -32,5 +32,4 @@ mod tracing;
 mod transfer;
 mod working_day;
 
-/// The `tidemark` program as cargo built it for these tests.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");
+use tidemark_tests::node_program;

@@ -5,7 +5,7 @@ mod command;
 
 use tidemark_tests::{Cluster, Place, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const SCHEMA: &str = "CREATE TABLE authors (id INTEGER PRIMARY KEY, name TEXT);
      CREATE TABLE books (id INTEGER PRIMARY KEY, title TEXT,
@@ -34,7 +34,7 @@ const VIOLATED: &str =
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_is_made_anew_through_a_replica_and_nothing_that_refers_to_it_is_lost() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     let (primary, apac) = (cluster.primary.api(), cluster.replicas[0].api());
     primary.create("library").await;
     primary.query("library", SCHEMA).ok().await;

@@ -7,7 +7,7 @@ use tidemark_client::{Client, Database, Session, SessionStart};
 use tidemark_deploy::Link;
 use tidemark_tests::{Cluster, Place, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Short, so that a test sees many looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -18,7 +18,7 @@ const MIDDLE: Duration = Duration::from_millis(40);
 async fn start() -> (Cluster, Client, Database) {
     let places = [Place::at("WEUR", FAR), Place::at("EEUR", FAR)];
     let distances = [FAR, Duration::ZERO, MIDDLE].map(Link::with_delay);
-    let cluster = Cluster::seen_from(PROGRAM, &places, &distances).await;
+    let cluster = Cluster::seen_from(node_program(), &places, &distances).await;
     let client = cluster.from_afar().nearest().look_every(LOOK_EVERY);
     let client = client.build().expect("a client of loopback URLs");
     client.create_database("shop").await.expect("made");

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_gateway::{Claims, SigningKey};
 use tidemark_protocol::Right::{self, Administer, Read, Schema, Write};
-use tidemark_tests::{Api, Cluster, Place, Reply};
+use tidemark_tests::{Api, Claims, Cluster, Place, Reply, SigningKey};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const ROOT: &str = "token-of-the-file";
 
@@ -27,7 +26,7 @@ impl Secured {
         std::fs::write(&keys, key.public_pem()).expect("write the key");
         let path = keys.path().display().to_string();
         let words = ["--token-key-file", &path, "--token", ROOT];
-        let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
+        let cluster = Cluster::with_flags(node_program(), &[Place::near("WEUR")], &words).await;
         let api = cluster.primary.api();
         let made = post(&api, ROOT, &Api::path(""), &json!({ "name": "pay" })).await;
         let filled = sql(&api, "pay", "CREATE TABLE t (v); INSERT INTO t VALUES (0)").await;

@@ -13,7 +13,7 @@ use reqwest::Method;
 use serde_json::json;
 use tidemark_tests::{Api, Cluster, Node, Place, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const NAME: &str = "shop";
 /// One way to the farther replica.
@@ -123,7 +123,11 @@ async fn until_files(cluster: &Cluster, uuid: &str, there: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replication_switched_off_and_on_drops_files_and_fetches_them_under_a_session() {
-    let mut cluster = Cluster::start(PROGRAM, &[Place::near("WEUR"), Place::at("APAC", FAR)]).await;
+    let mut cluster = Cluster::start(
+        node_program(),
+        &[Place::near("WEUR"), Place::at("APAC", FAR)],
+    )
+    .await;
     let uuid = cluster.primary.api().create(NAME).await;
     let table = "CREATE TABLE orders (id INTEGER PRIMARY KEY)";
     cluster.primary.api().query(NAME, table).ok().await;
@@ -172,7 +176,7 @@ async fn replication_switched_off_and_on_drops_files_and_fetches_them_under_a_se
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_was_down_when_replication_was_switched_finds_out() {
-    let mut cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let mut cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let uuid = cluster.primary.api().create(NAME).await;
     let table = "CREATE TABLE orders (id INTEGER PRIMARY KEY)";
     cluster.primary.api().query(NAME, table).ok().await;

@@ -9,13 +9,16 @@ use tidemark_client::Client;
 use tidemark_protocol::cluster::CLUSTER_PATH;
 use tidemark_tests::{Api, Cluster, Node, Place, Reply, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Opens everything.
 const ADMINISTRATOR: &str = "token-of-the-file";
 
 fn tidemark(words: &[&str]) -> String {
-    let made = Command::new(PROGRAM).arg("token").args(words).output();
+    let made = Command::new(node_program())
+        .arg("token")
+        .args(words)
+        .output();
     let made = made.expect("the program runs");
     assert!(made.status.success(), "{words:?}: {made:?}");
     String::from_utf8(made.stdout).expect("text")
@@ -79,7 +82,7 @@ async fn token_that_may_only_read_changes_nothing_by_any_sql_or_protocol() {
     let maker = token(&["--schema", "shop"]);
 
     let words = ["--token-key-file", &public, "--token", ADMINISTRATOR];
-    let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let cluster = Cluster::with_flags(node_program(), &[Place::near("WEUR")], &words).await;
     let primary = cluster.primary.api();
     let databases = Api::path("");
     let made = send(
@@ -170,7 +173,7 @@ async fn audit_trail_says_who_did_and_was_refused_what_and_has_no_secret() {
     let reader = token("a\nreader", &["--read", "shop"]);
 
     let words = ["--token-key-file", &public, "--token", ADMINISTRATOR];
-    let mut cluster = Cluster::with_flags(PROGRAM, &[], &words).await;
+    let mut cluster = Cluster::with_flags(node_program(), &[], &words).await;
     let api = cluster.primary.api();
     let made = send(&api, &owner, &Api::path(""), &json!({ "name": "shop" })).await;
     assert_eq!(made.status, 200, "{}", made.text);
@@ -191,7 +194,7 @@ async fn audit_trail_says_who_did_and_was_refused_what_and_has_no_secret() {
     cluster.primary.start();
     cluster.primary.ready().await;
     let url = cluster.primary.url();
-    let table = Command::new(PROGRAM)
+    let table = Command::new(node_program())
         .args(["audit", "--json", "--url", &url, "--token", &owner])
         .output()
         .expect("the program runs");
@@ -245,7 +248,7 @@ async fn map_counts_the_commits_of_the_databases_that_a_token_sees() {
     let (private, public) = (path("private.pem"), path("public.pem"));
     std::fs::write(&public, tidemark(&["key", "--out", &private])).expect("write the key");
     let words = ["--token-key-file", &public, "--token", ADMINISTRATOR];
-    let mut cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let mut cluster = Cluster::with_flags(node_program(), &[Place::near("WEUR")], &words).await;
     let client = |node: &Node| {
         Client::builder(node.url())
             .token(ADMINISTRATOR)

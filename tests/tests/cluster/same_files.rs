@@ -7,7 +7,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tidemark_tests::{Api, Cluster, Place, Seed, sqlite3, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const PAGE_SIZE: usize = 4096;
 const DATABASE: &str = "mixed";
@@ -15,7 +15,8 @@ const DATABASE: &str = "mixed";
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_equal_after_ddl_growth_shrinkage_blobs_and_spills() {
     let seed = Seed::of("files_are_equal_after_ddl_growth_shrinkage_blobs_and_spills");
-    let mut cluster = Cluster::start(PROGRAM, &[Place::near("WEUR"), Place::near("APAC")]).await;
+    let mut cluster =
+        Cluster::start(node_program(), &[Place::near("WEUR"), Place::near("APAC")]).await;
     let uuid = cluster.primary.api().create(DATABASE).await;
     work(&cluster.primary.api(), &mut seed.stream(0)).await;
     cluster.verified(wait::SOON).await;

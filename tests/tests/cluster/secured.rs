@@ -9,12 +9,12 @@ use serde_json::json;
 use tempfile::TempDir;
 use tidemark_tests::{Api, Node, Query, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 use crate::steady::Steady;
 
 /// Runs the program; returns what it prints.
 fn tidemark(words: &[&str]) -> String {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(node_program());
     for (variable, _) in std::env::vars().filter(|(name, _)| name.starts_with("TIDEMARK_")) {
         command.env_remove(variable);
     }
@@ -110,7 +110,12 @@ impl Secured {
 }
 
 fn node(home: &Path, name: &str) -> Node {
-    Node::new(name, Path::new(PROGRAM), &home.join(name), Vec::new())
+    Node::new(
+        name,
+        Path::new(node_program()),
+        &home.join(name),
+        Vec::new(),
+    )
 }
 
 /// Starts the node by the command that was printed for it, and has it ask others for their certificates.
@@ -292,7 +297,7 @@ async fn revoked_token_opens_no_node_any_more_also_after_a_restart() {
     let administrator = cluster.path("administrator.token");
     let by = |words: &[&str], by: [&str; 2]| {
         let words = [&["token"], words, &access, &by].concat();
-        Command::new(PROGRAM)
+        Command::new(node_program())
             .args(words)
             .output()
             .expect("the program runs")

@@ -11,12 +11,12 @@ use std::process::Output;
 use tidemark_tests::{Cluster, Node, Place, sqlite3};
 
 use self::terminal::Terminal;
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Runs orders and statements in a directory, one after the other.
 async fn run(node: &Node, directory: &Path, words: &[&str], commands: &[&str]) -> Output {
     let url = node.url();
-    let mut command = tokio::process::Command::new(PROGRAM);
+    let mut command = tokio::process::Command::new(node_program());
     command.args(["shell", "--url", &url]).args(words);
     command.current_dir(directory);
     for text in commands {
@@ -35,7 +35,7 @@ async fn prints(node: &Node, directory: &Path, words: &[&str], commands: &[&str]
 /// A first session, with the habits of sqlite3 and psql.
 #[tokio::test(flavor = "multi_thread")]
 async fn newcomer_finds_the_way_at_a_terminal() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let api = cluster.primary.api();
     api.create("atlas").await;
     api.create("shop").await;
@@ -120,7 +120,7 @@ async fn newcomer_finds_the_way_at_a_terminal() {
 /// Who imports at a node far from the primary reads the rows there with the next statement.
 #[tokio::test(flavor = "multi_thread")]
 async fn imported_rows_are_there_at_once_and_come_out_as_sql() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     cluster.primary.api().create("atlas").await;
     let replica = &cluster.replicas[0];
     let folder = tempfile::tempdir().expect("make a directory");
@@ -153,7 +153,7 @@ async fn imported_rows_are_there_at_once_and_come_out_as_sql() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_wants_a_token_is_told_how() {
     let token = ["--token", "token-of-the-tests"];
-    let cluster = Cluster::with_flags(PROGRAM, &[], &token).await;
+    let cluster = Cluster::with_flags(node_program(), &[], &token).await;
     let folder = tempfile::tempdir().expect("make a directory");
     let orders = [".create shop", ".databases"];
     let refused = run(&cluster.primary, folder.path(), &[], &orders).await;
@@ -169,7 +169,7 @@ async fn node_that_wants_a_token_is_told_how() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_at_a_terminal_is_previewed_confirmed_and_undone() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let home = tempfile::tempdir().expect("make a directory");
     let (home, url) = (home.path(), cluster.primary.url());
     let mistake = [

@@ -7,6 +7,7 @@ const MANIFESTS: [&str; 3] = [
     include_str!("../../fuzz/Cargo.toml"),
     include_str!("../../simulation/Cargo.toml"),
 ];
+const GATE: &str = include_str!("../../../.ci/run");
 const MANUAL: &str = include_str!("../../../docs/internals/testing.md");
 
 #[test]
@@ -19,6 +20,10 @@ fn suites_that_are_left_out_are_printed_and_in_the_manual() {
     assert!(names.contains(&"faults"), "{names:?}");
     for name in &names {
         assert!(
+            GATE.contains(&format!("run_suite {name}")),
+            "the gate does not run the suite {name}"
+        );
+        assert!(
             MANUAL.contains(&format!("| `{name}` |")),
             "the manual lacks the suite {name}"
         );
@@ -27,7 +32,7 @@ fn suites_that_are_left_out_are_printed_and_in_the_manual() {
     let names = names.join(", ");
     writeln!(
         std::io::stderr(),
-        "NOT PART of `cargo test`: the suites {names}. `.ci/run` runs them."
+        "NOT PART of `cargo test`: the suites {names}. `.ci/run all` runs them."
     )
     .expect("write to standard error");
 }

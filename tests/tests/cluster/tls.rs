@@ -7,7 +7,7 @@ use std::time::Duration;
 use reqwest::Method;
 use tidemark_tests::{Api, Authority, Cell, Layout, Node, free_ports, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 use crate::steady::Steady;
 
 /// Requests on one connection, before the next one shakes hands.
@@ -47,7 +47,7 @@ async fn certificates_and_their_authority_change_under_load_without_a_failed_req
 
     let files = tempfile::tempdir().expect("a directory");
     let mut authority = Authority::found(files.path());
-    let mut cell = Cell::encrypted(PROGRAM, Layout::default(), &authority).await;
+    let mut cell = Cell::encrypted(node_program(), Layout::default(), &authority).await;
     let api = cell.voters[0].api();
     api.create("visits").await;
     let table = "CREATE TABLE visit (id INTEGER PRIMARY KEY, node INTEGER)";
@@ -98,7 +98,7 @@ async fn certificates_and_their_authority_change_under_load_without_a_failed_req
 }
 
 fn tidemark(words: &[&str]) -> Output {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(node_program());
     for (variable, _) in std::env::vars().filter(|(name, _)| name.starts_with("TIDEMARK_")) {
         command.env_remove(variable);
     }
@@ -114,7 +114,7 @@ async fn commands_speak_tls_and_nobody_is_served_without() {
         replicas: 0,
         relays: false,
     };
-    let mut cell = Cell::encrypted(PROGRAM, alone, &authority).await;
+    let mut cell = Cell::encrypted(node_program(), alone, &authority).await;
     let api = cell.voters[0].api();
     api.create("shop").await;
     let url = cell.voters[0].url();
@@ -144,7 +144,7 @@ async fn commands_speak_tls_and_nobody_is_served_without() {
         &["health", "--url", &url],
         &["token", "revoke", "0123"],
     ] {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(node_program());
         command.env(
             "TIDEMARK_CONNECTION_FILE",
             files.path().join("connection.toml"),

@@ -16,7 +16,7 @@ use tidemark_protocol::Position;
 use tidemark_tests::{Api, Cell, LongTimeouts, Node, Seed, TransferTool, sqlite3, wait};
 use tokio::task::JoinSet;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Megabytes of the file.
 const SIZE_VARIABLE: &str = "TIDEMARK_TRANSFER_MB";
@@ -168,7 +168,7 @@ async fn file_goes_in_and_dump_comes_out_while_readers_read_and_a_writer_writes(
     let seed = Seed::of("transfer");
     let text = script(megabytes * 1_000_000, seed.stream(0));
     // An import is known only to its leader, which a busy machine must not cost its lease.
-    let long = LongTimeouts::new(PROGRAM, 30);
+    let long = LongTimeouts::new(node_program(), 30);
     let cell = Cell::start(&long.program()).await;
     let leader = cell.leader().await;
     let follower = TransferTool::at(&cell.voters[(leader + 1) % cell.voters.len()]);
@@ -272,7 +272,7 @@ const ENDLESS: &str = "CREATE TABLE half (a); INSERT INTO half \
 /// An import is in the memory of the node that leads: its successor knows nothing of it, and has nothing of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_whose_leader_dies_leaves_nothing_and_may_be_done_again() {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     let tool = TransferTool::at(&cell.voters[(leader + 1) % cell.voters.len()]);
     tool.api.create("shop").await;

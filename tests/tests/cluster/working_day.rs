@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidemark_tests::program::{self, Ran};
 use tidemark_tests::{Cluster, Place};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const TOKEN: &str = "token-of-the-day";
 const COMMAND_WAIT: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ impl User {
     async fn types(&self, line: &str) -> Ran {
         let mut command = Command::new("sh");
         let script = format!("tidemark() {{ \"$0\" \"$@\"; }}; {line}");
-        command.args(["-c", &script, PROGRAM]).env_clear();
+        command.args(["-c", &script, node_program()]).env_clear();
         command.current_dir(self.0.path()).env("TZ", "IST-5:30");
         command.env("TIDEMARK_CONNECTION_FILE", "config/connection.toml");
         program::run(&mut command, COMMAND_WAIT)
@@ -71,7 +71,8 @@ fn undo_command(output: &str) -> &str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn day_needs_only_the_program() {
-    let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &["--token", TOKEN]).await;
+    let cluster =
+        Cluster::with_flags(node_program(), &[Place::near("WEUR")], &["--token", TOKEN]).await;
     let user = User(tempfile::tempdir().expect("make a directory"));
     log_in(&user, &cluster).await;
 

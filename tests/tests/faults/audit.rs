@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidemark_protocol::PAGE_SIZE;
 use tidemark_tests::{Cluster, Node, Place, Seed, flip_bit, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// The scrub wakes a large database, of more than 4 MiB, and reads the files of a small one.
 const LARGE_ROWS: u32 = 6000;
@@ -58,7 +58,7 @@ fn fill(rows: u32) -> String {
 async fn check(test: &str, rows: u32, idle: &str, sleeps: bool) {
     let mut random = Seed::of(test).stream(0);
     let words = ["--scrub-every", "1s", "--idle-wait", idle];
-    let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let cluster = Cluster::with_flags(node_program(), &[Place::near("WEUR")], &words).await;
     let api = cluster.primary.api();
     let uuid = api.create("shop").await;
     if !sleeps {
@@ -131,7 +131,7 @@ async fn byte_that_changes_in_a_copy_that_sleeps_is_found_without_a_read_and_rep
 #[tokio::test(flavor = "multi_thread")]
 async fn byte_that_rots_in_large_copies_of_stopped_nodes_is_found_without_a_read_and_repaired() {
     let words = ["--scrub-every", "1s", "--idle-wait", "1s"];
-    let mut cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let mut cluster = Cluster::with_flags(node_program(), &[Place::near("WEUR")], &words).await;
     let api = cluster.primary.api();
     let uuid = api.create("shop").await;
     api.query("shop", &fill(LARGE_ROWS)).ok().await;

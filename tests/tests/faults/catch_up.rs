@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tidemark_tests::{Api, Cluster, Place, Seed, flip_bit, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Transactions that the replica misses, and connections that write them.
 const MISSED: usize = 50_000;
@@ -14,7 +14,7 @@ const CATCH_UP_DEADLINE: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_replica_catches_up_with_fifty_thousand_transactions() {
-    let mut cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let mut cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let primary = cluster.primary.api();
     let uuid = primary.create("counters").await;
     let schema = "CREATE TABLE counters (id INTEGER PRIMARY KEY, n INTEGER NOT NULL);
@@ -86,7 +86,7 @@ fn share(id: usize) -> usize {
 async fn flipped_byte_is_noticed_before_it_is_served_and_repaired() {
     let seed = Seed::of("flipped_byte_is_noticed_before_it_is_served_and_repaired");
     let mut random = seed.stream(0);
-    let mut cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let mut cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let primary = cluster.primary.api();
     let uuid = primary.create("library").await;
     let fill = "CREATE TABLE books (id INTEGER PRIMARY KEY, text TEXT NOT NULL);

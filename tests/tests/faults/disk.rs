@@ -10,7 +10,7 @@ use tidemark_tests::{
     Call, Cell, Errno, FailingCalls, Layout, Load, Node, Seed, SmallDiskCell, Workload, wait,
 };
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Time for what depends on much work.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ async fn a_voter_whose_fsync_fails_ends_and_the_cell_goes_on() {
         return;
     }
     let seed = Seed::of("a_voter_whose_fsync_fails_ends_and_the_cell_goes_on");
-    let faults = FailingCalls::new(PROGRAM, NEVER);
+    let faults = FailingCalls::new(node_program(), NEVER);
     let mut cell = Cell::of(&faults.program(), Layout::default()).await;
     let mut work = Workload::start(&cell, seed, LOAD).await;
     work.progress(50, PATIENCE).await;
@@ -82,7 +82,7 @@ async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
         relays: false,
     };
     // Each of the kinds of call comes within a second or two.
-    let faults = FailingCalls::new(PROGRAM, OFTEN);
+    let faults = FailingCalls::new(node_program(), OFTEN);
     let mut cell = Cell::of(&faults.program(), layout).await;
     let mut work = Workload::start(&cell, seed, LOAD).await;
     for (call, error) in [
@@ -114,7 +114,7 @@ async fn a_voter_whose_quota_is_used_up_waits_until_it_is_raised() {
         return;
     }
     let seed = Seed::of("a_voter_whose_quota_is_used_up_waits_until_it_is_raised");
-    let faults = FailingCalls::new(PROGRAM, OFTEN);
+    let faults = FailingCalls::new(node_program(), OFTEN);
     let mut cell = Cell::of(&faults.program(), Layout::default()).await;
     let mut work = Workload::start(&cell, seed, LOAD).await;
     work.progress(30, PATIENCE).await;
@@ -141,7 +141,7 @@ async fn a_replica_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {
         voters: 1,
         ..Layout::default()
     };
-    let small = SmallDiskCell::start(PROGRAM, layout, 64).await;
+    let small = SmallDiskCell::start(node_program(), layout, 64).await;
     let cell = &small.cell;
     let (api, replica) = (cell.voters[0].api(), &cell.replicas[0]);
     api.create("app").await;

@@ -9,7 +9,7 @@ use tidemark_deploy::Link;
 use tidemark_tests::{Api, Attempt, Cell, Layout, PlainClients, rounds, silence, wait};
 use tokio::task::JoinSet;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const ROUNDS: usize = 2;
 /// What each request allows itself.
@@ -39,7 +39,7 @@ async fn answered(name: String, api: Api, sql: String) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_at_other_nodes_wait_for_the_successor_and_replicas_follow_it() {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     cell.voters[leader].api().create("moments").await;
     let replica = cell.replicas[0].api();
@@ -96,7 +96,7 @@ async fn far_apart() -> Cell {
         relays: true,
         ..Layout::default()
     };
-    let cell = Cell::of(PROGRAM, layout).await;
+    let cell = Cell::of(node_program(), layout).await;
     cell.links.set_link_of_replicas(Link::with_delay(AWAY));
     let leader = cell.leader().await;
     PlainClients::make_table(&cell.voters[leader]).await;

@@ -10,7 +10,7 @@ use tidemark_tests::{
     Api, Cell, Cells, Layout, Load, Reply, Seed, SmallDiskCell, SmallDisks, Workload, wait,
 };
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 const VOTERS: Layout = Layout {
@@ -96,7 +96,7 @@ async fn a_tenant_that_fills_the_disks_is_refused_until_it_is_deleted() {
     if !SmallDiskCell::available() {
         return;
     }
-    let mut small = SmallDiskCell::start(PROGRAM, VOTERS, 80).await;
+    let mut small = SmallDiskCell::start(node_program(), VOTERS, 80).await;
     let cell = &mut small.cell;
     let api = with_tables(cell, &["noisy", "quiet"]).await;
     let written = grow(&api, 80).await;
@@ -117,7 +117,7 @@ async fn tenants_that_take_all_inodes_are_refused_until_they_are_deleted() {
     if !SmallDiskCell::available() {
         return;
     }
-    let disks = SmallDisks::with_inodes(PROGRAM, 600);
+    let disks = SmallDisks::with_inodes(node_program(), 600);
     let mut cell = Cell::of(&disks.program(), VOTERS).await;
     let _disks = disks;
     let api = with_tables(&cell, &["quiet"]).await;
@@ -157,7 +157,7 @@ async fn voters_start_read_and_delete_on_disks_that_another_program_has_filled()
     if !SmallDiskCell::available() {
         return;
     }
-    let mut small = SmallDiskCell::start(PROGRAM, VOTERS, 160).await;
+    let mut small = SmallDiskCell::start(node_program(), VOTERS, 160).await;
     let cell = &mut small.cell;
     let api = with_tables(cell, &["noisy", "quiet"]).await;
     assert_eq!(grow(&api, 5).await, 5);
@@ -196,7 +196,7 @@ async fn refused_writes_give_none_of_the_reserve_to_a_program_that_keeps_writing
         voters: 1,
         ..VOTERS
     };
-    let mut small = SmallDiskCell::start(PROGRAM, alone, 160).await;
+    let mut small = SmallDiskCell::start(node_program(), alone, 160).await;
     let cell = &mut small.cell;
     let api = with_tables(cell, &["shop"]).await;
     let rows = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 120) \
@@ -228,7 +228,7 @@ async fn a_voter_without_a_reserve_waits_for_room_and_still_reads_and_stops() {
         voters: 1,
         ..VOTERS
     };
-    let mut small = SmallDiskCell::start(PROGRAM, alone, 160).await;
+    let mut small = SmallDiskCell::start(node_program(), alone, 160).await;
     let cell = &mut small.cell;
     let api = with_tables(cell, &["shop", "other"]).await;
     let mut acknowledged = 1;
@@ -287,7 +287,7 @@ async fn a_replacement_that_does_not_fit_gives_its_room_back() {
         voters: 1,
         ..VOTERS
     };
-    let mut small = SmallDiskCell::start(PROGRAM, alone, 64).await;
+    let mut small = SmallDiskCell::start(node_program(), alone, 64).await;
     small.cell.stop().await;
     let data = small.cell.voters[0].data();
     let disk = ReserveDisk::open(&DiskPath::system(&data), || {
@@ -309,7 +309,7 @@ async fn a_move_into_a_full_cell_is_refused_and_one_out_of_it_goes_on() {
     if !SmallDiskCell::available() {
         return;
     }
-    let disks = SmallDisks::in_memory(PROGRAM, 160);
+    let disks = SmallDisks::in_memory(node_program(), 160);
     let cells = Cells::start(&disks.program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let _disks = disks;
     let api = cells.api(0).await;
@@ -346,7 +346,7 @@ async fn a_large_write_that_only_the_leader_has_room_for_holds_up_no_other() {
     if !SmallDiskCell::available() {
         return;
     }
-    let mut small = SmallDiskCell::start(PROGRAM, VOTERS, 200).await;
+    let mut small = SmallDiskCell::start(node_program(), VOTERS, 200).await;
     let cell = &mut small.cell;
     let api = with_tables(cell, &["shop"]).await;
     let leader = cell.leader().await;
@@ -367,7 +367,7 @@ async fn a_new_leader_serves_though_the_last_large_write_would_not_fit_again() {
     if !SmallDiskCell::available() {
         return;
     }
-    let mut small = SmallDiskCell::start(PROGRAM, VOTERS, 300).await;
+    let mut small = SmallDiskCell::start(node_program(), VOTERS, 300).await;
     let cell = &mut small.cell;
     let api = with_tables(cell, &["shop"]).await;
     let large = "INSERT INTO t VALUES (randomblob(22000000))";
@@ -390,7 +390,7 @@ async fn the_room_of_a_follower_that_has_fallen_behind_does_not_count() {
     if !SmallDiskCell::available() {
         return;
     }
-    let mut small = SmallDiskCell::start(PROGRAM, VOTERS, 400).await;
+    let mut small = SmallDiskCell::start(node_program(), VOTERS, 400).await;
     let cell = &mut small.cell;
     let api = with_tables(cell, &["noisy"]).await;
     let leader = cell.leader().await;
@@ -425,7 +425,7 @@ async fn a_full_leader_hands_over_falls_behind_and_catches_up() {
         return;
     }
     let seed = Seed::of("a_full_leader_hands_over_falls_behind_and_catches_up");
-    let mut small = SmallDiskCell::start(PROGRAM, Layout::default(), 160).await;
+    let mut small = SmallDiskCell::start(node_program(), Layout::default(), 160).await;
     let cell = &mut small.cell;
     let api = with_tables(cell, &["noisy"]).await;
     let load = Load {
@@ -464,7 +464,7 @@ async fn a_database_grows_to_its_size_limit_and_reuses_what_is_deleted() {
         voters: 1,
         ..VOTERS
     };
-    let mut cell = Cell::with_flags(PROGRAM, alone, &["--database-size", "2MiB"]).await;
+    let mut cell = Cell::with_flags(node_program(), alone, &["--database-size", "2MiB"]).await;
     let api = with_tables(&cell, &["shop"]).await;
     for _ in 0..2 {
         assert_eq!(write(&api, "shop", MEGABYTE).await.status, 200);

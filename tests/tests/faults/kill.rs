@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tidemark_client::{Client, Error, RequestId, Session, SessionStart};
 use tidemark_tests::{Cluster, Place, Seed, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const KILLS_EACH: usize = 20;
 const SESSIONS: u64 = 8;
@@ -26,7 +26,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_nodes_lose_nothing_and_sessions_never_go_back() {
     let seed = Seed::of("killed_nodes_lose_nothing_and_sessions_never_go_back");
-    let mut cluster = Cluster::start(PROGRAM, &[Place::near("WEUR"), Place::at("APAC", FAR)]).await;
+    let mut cluster = Cluster::start(
+        node_program(),
+        &[Place::near("WEUR"), Place::at("APAC", FAR)],
+    )
+    .await;
     cluster.primary.api().create("chains").await;
     let table = "CREATE TABLE chain (session INTEGER, n INTEGER, PRIMARY KEY (session, n))";
     cluster.primary.api().query("chains", table).ok().await;

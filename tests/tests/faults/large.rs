@@ -10,7 +10,7 @@ use tidemark_tests::{
 };
 use tokio::task::JoinHandle;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Rows of a mebibyte each that a request writes, and that a file of SQL does: more than any request may.
 const ROWS: [i64; 2] = [90, 280];
@@ -63,13 +63,13 @@ fn peak_mib(pid: u32) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_of_hundreds_of_megabytes_cost_no_lease_and_fail_nobody() {
-    large_ones_fail_nobody(PROGRAM, ROWS).await;
+    large_ones_fail_nobody(node_program(), ROWS).await;
 }
 
 /// What waits for a sync of the log waits for all that others have handed to the disk before.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_transactions_on_a_slow_disk_cost_no_lease_and_fail_nobody() {
-    let slow = match Confined::new(PROGRAM, Bound::Writes(SLOW)) {
+    let slow = match Confined::new(node_program(), Bound::Writes(SLOW)) {
         Ok(slow) => slow,
         Err(error) => {
             return tidemark_skip::skipped(&format!("no disk can be made slow here: {error}"));

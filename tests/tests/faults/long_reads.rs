@@ -3,7 +3,7 @@
 use tidemark_tests::{Api, Cell, Cluster, Place, Query, Reply, wait};
 use tokio::task::JoinSet;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// More than there are readers.
 const CLIENTS: usize = 12;
@@ -46,7 +46,7 @@ impl Way {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn endless_reads_leave_room_for_short_ones_and_end_with_their_clients() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let (primary, replica) = (cluster.primary.api(), cluster.replicas[0].api());
     primary.create("shared").await;
     let made = primary.query("shared", "CREATE TABLE t (a); INSERT INTO t VALUES (7)");
@@ -94,7 +94,7 @@ async fn endless_reads_leave_room_for_short_ones_and_end_with_their_clients() {
 /// SQLite says nothing of its progress inside of a function, and looks at no deadline.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_calls_of_functions_hold_up_nobody_else() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let api = cluster.primary.api();
     api.create("shared").await;
     api.query("shared", "CREATE TABLE t (a)").ok().await;
@@ -137,7 +137,7 @@ async fn long_calls_of_functions_hold_up_nobody_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn statements_end_when_the_node_says_unless_their_client_says_otherwise() {
     let words = ["--statements-deadline", "300ms"];
-    let cluster = Cluster::with_flags(PROGRAM, &[], &words).await;
+    let cluster = Cluster::with_flags(node_program(), &[], &words).await;
     let api = cluster.primary.api();
     api.create("shared").await;
     let ended = api.query("shared", &counting(None)).send().await;
@@ -155,7 +155,7 @@ async fn statements_end_when_the_node_says_unless_their_client_says_otherwise() 
 /// To repeat a read does no harm, so its client need not hear that its outcome is unknown.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_whose_leader_dies_are_answered_by_the_successor() {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();
     api.create("shared").await;

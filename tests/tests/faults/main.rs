@@ -21,5 +21,4 @@ mod sessions;
 mod soak;
 mod verify;
 
-/// The `tidemark` program as cargo built it for these tests.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");
+use tidemark_tests::node_program;

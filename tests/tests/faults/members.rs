@@ -14,7 +14,7 @@ use tidemark_client::Client;
 use tidemark_tests::{ChangingCell, wait};
 use tokio::task::JoinHandle;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const WRITERS: usize = 4;
 
@@ -103,7 +103,7 @@ impl Writers {
 
 /// A cell of three voters, a client of all of them, and its writers.
 async fn three_at_work() -> (ChangingCell, Client, Writers) {
-    let mut cell = ChangingCell::new(PROGRAM);
+    let mut cell = ChangingCell::new(node_program());
     cell.begin_with_three().await;
     let client = cell.client(&[1, 2, 3]);
     let writers = Writers::start(&client).await;
@@ -139,7 +139,7 @@ async fn voter_whose_disk_was_lost_is_refused_and_the_cell_goes_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn different_lists_of_voters_are_refused_by_name() {
-    let mut cell = ChangingCell::new(PROGRAM);
+    let mut cell = ChangingCell::new(node_program());
     for id in 1..=4 {
         cell.add(id);
     }
@@ -162,7 +162,7 @@ async fn different_lists_of_voters_are_refused_by_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_voter_grows_to_three_under_writes_and_survives_its_loss() {
-    let mut cell = ChangingCell::new(PROGRAM);
+    let mut cell = ChangingCell::new(node_program());
     cell.add(1).start();
     cell.node(1).ready().await;
     let alone = cell.client(&[1]);
@@ -193,7 +193,7 @@ async fn one_voter_grows_to_three_under_writes_and_survives_its_loss() {
 /// Its state comes by pages: the log that led there is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_voter_joins_under_writes_though_the_log_no_longer_reaches_back() {
-    let mut cell = ChangingCell::new(PROGRAM);
+    let mut cell = ChangingCell::new(node_program());
     cell.add(1);
     cell.set_flags(1, &["--checkpoint-every", "16MiB"]);
     cell.node(1).start();
@@ -223,11 +223,11 @@ async fn empty_voter_joins_under_writes_though_the_log_no_longer_reaches_back() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn saved_connection_outlasts_all_of_its_voters() {
-    let mut cell = ChangingCell::new(PROGRAM);
+    let mut cell = ChangingCell::new(node_program());
     cell.begin_with_three().await;
     let home = tempfile::tempdir().unwrap();
     let run = async |words: &[&str]| {
-        let mut command = tokio::process::Command::new(PROGRAM);
+        let mut command = tokio::process::Command::new(node_program());
         command.env("TIDEMARK_CONNECTION_FILE", home.path().join("connection"));
         assert_done(&command.args(words).output().await.unwrap());
     };
@@ -289,7 +289,7 @@ async fn killed_voter_is_replaced_under_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removal_that_leaves_no_majority_alive_is_refused() {
-    let mut cell = ChangingCell::new(PROGRAM);
+    let mut cell = ChangingCell::new(node_program());
     cell.begin_with_three().await;
     let leader = cell.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
@@ -341,7 +341,7 @@ async fn rolling_restart_fails_no_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_handed_to_the_voter_that_was_named() {
-    let mut cell = ChangingCell::new(PROGRAM);
+    let mut cell = ChangingCell::new(node_program());
     cell.begin_with_three().await;
     let leader = cell.leader().await;
     let next = if leader == 3 { 1 } else { leader + 1 };
@@ -374,7 +374,7 @@ async fn leadership_is_handed_to_the_voter_that_was_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_node_goes_on_after_a_restart_and_begins_no_cell_of_its_own() {
-    let mut cell = ChangingCell::new(PROGRAM);
+    let mut cell = ChangingCell::new(node_program());
     cell.add(1);
     cell.join(2, 1, None);
     wait::soon("it finds nobody to ask", async || {

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Memory of the node, with the pages of files that the kernel cannot do without.
 const MEMORY: u64 = 512 << 20;
@@ -33,7 +33,7 @@ struct Small {
 impl Small {
     /// `None`, with a word, where the kernel allows no such bounds.
     async fn start() -> Option<Self> {
-        let long = LongTimeouts::of_live_queries(PROGRAM, 30);
+        let long = LongTimeouts::of_live_queries(node_program(), 30);
         let confined = match Confined::new(&long.program(), Bound::Memory(MEMORY)) {
             Ok(confined) => confined,
             Err(error) => {

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::loads::{NOISY, Noise, QUIET, TABLES};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// The clients that each put one load after the other on the cluster.
 const CLIENTS: u64 = 6;
@@ -30,16 +30,13 @@ const FREE_MIB: u64 = 350;
 const REFUSED_DUMP: &str = r#"a dump broke off kind="overloaded""#;
 const PATIENCE: Duration = Duration::from_secs(180);
 
-fn by_hand() -> String {
-    std::env::var("TIDEMARK_PROGRAM").unwrap_or_else(|_| PROGRAM.to_owned())
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn no_legal_load_ends_a_node_or_fails_a_quiet_tenant() {
     let seed = Seed::of("no_legal_load_ends_a_node_or_fails_a_quiet_tenant");
     // Whether the real timeouts hold is a matter of speed, so only a run by hand demands it.
-    let long = LongTimeouts::all(PROGRAM, 30);
-    let program = std::env::var_os(ROUNDS).map_or_else(|| long.program(), |_| by_hand());
+    let long = LongTimeouts::all(node_program(), 30);
+    let program =
+        std::env::var_os(ROUNDS).map_or_else(|| long.program(), |_| node_program().to_owned());
     let confined = match Confined::new(&program, Bound::Memory(512 << 20)) {
         Ok(confined) => confined.after("ulimit -n 1024"),
         Err(error) => {

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cell, Load, Node, Seed, TransferTool, Workload, rounds, sqlite3};
 
-use crate::PROGRAM;
+use crate::node_program;
 use crate::scenarios::PATIENCE;
 
 /// Bytes of a file that takes a while to reach the disk.
@@ -145,7 +145,7 @@ COMMIT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_reported_is_right_at_a_voter_and_at_a_replica() {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     let targets = [
         (&cell.voters[leader], "leader"),
@@ -166,7 +166,7 @@ async fn what_was_reported_is_right_at_a_voter_and_at_a_replica() {
 /// every node.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_is_deleted_right_after_a_large_import_and_no_node_ends() {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let workload = Workload::start(&cell, Seed::of("deletion"), Load::default()).await;
     let row = format!("INSERT INTO post VALUES ('{}');\n", "x".repeat(1000));
     let rows = row.repeat(LARGE_BYTES / row.len());

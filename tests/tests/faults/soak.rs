@@ -5,11 +5,11 @@ use std::time::Duration;
 use tidemark_tests::Seed;
 use tidemark_tests::soak::{Report, Soak};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 async fn soak(test: &str, saboteur: Option<&'static str>) -> Report {
     let soak = Soak {
-        program: PROGRAM.to_owned(),
+        program: node_program().to_owned(),
         seed: Seed::of(test),
         duration: Duration::from_secs(25),
         epoch: Duration::from_secs(4),

@@ -6,13 +6,13 @@ use std::process::{Command, Output};
 
 use tidemark_tests::{Cell, Cluster, Layout, Load, Node, Place, Seed, Workload, flip_bit, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Flips of each file.
 const FLIPS: usize = 12;
 
 fn verify(data: &Path, more: &[&str]) -> Output {
-    let mut verify = Command::new(PROGRAM);
+    let mut verify = Command::new(node_program());
     verify.arg("verify").arg("--data").arg(data).args(more);
     verify.output().expect("run tidemark verify")
 }
@@ -109,7 +109,7 @@ fn check_losses(node: &Node) {
 async fn any_byte_that_changes_in_any_kind_of_file_is_found() {
     let mut random = Seed::of("any_byte_that_changes_in_any_kind_of_file_is_found").stream(0);
     let words = ["--checkpoint-every", "1MiB"];
-    let mut cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let mut cluster = Cluster::with_flags(node_program(), &[Place::near("WEUR")], &words).await;
     let api = cluster.primary.api();
     api.create("shop").await;
     api.query(
@@ -187,7 +187,7 @@ async fn any_byte_that_changes_in_any_kind_of_file_is_found() {
 async fn what_a_kill_leaves_is_sound_time_after_time() {
     let seed = Seed::of("what_a_kill_leaves_is_sound_time_after_time");
     let mut random = seed.stream(0);
-    let mut cell = Cell::of(PROGRAM, Layout::default()).await;
+    let mut cell = Cell::of(node_program(), Layout::default()).await;
     let mut workload = Workload::start(&cell, seed, Load::default()).await;
     for _ in 0..tidemark_tests::rounds(4) {
         workload.progress(random.usize(1..200), wait::SOON).await;
@@ -206,7 +206,7 @@ async fn what_a_kill_leaves_is_sound_time_after_time() {
 async fn what_is_repaired_is_fetched_and_agrees_and_nothing_is_invented() {
     let seed = Seed::of("what_is_repaired_is_fetched_and_agrees_and_nothing_is_invented");
     let mut random = seed.stream(0);
-    let mut cell = Cell::of(PROGRAM, Layout::default()).await;
+    let mut cell = Cell::of(node_program(), Layout::default()).await;
     let mut workload = Workload::start(&cell, seed, Load::default()).await;
     workload.progress(200, wait::SOON).await;
     workload.check(&cell, wait::SOON).await;

@@ -12,7 +12,7 @@ use tidemark_tests::{Api, Authority, Node, QueryTokens, Reply, free_ports, wait}
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::PROGRAM;
+use crate::node_program;
 use crate::proxies::{NGINX, check_streams, connect, nginx};
 
 const VARNISH: &str = include_str!("../../../deploy/proxy/varnish.vcl");
@@ -60,7 +60,7 @@ fn varnish(sample: &str, home: &Path, port: u16) -> Command {
 async fn check(sample: &str, base: &str, prepare: fn(&str, &Path, u16) -> Command, logs: &[&str]) {
     let home = tempfile::tempdir().expect("make a temporary directory");
     let roots = Authority::found(home.path()).roots();
-    let chat = QueryTokens::start(PROGRAM, &["--allow-origin", "https://app.example"]).await;
+    let chat = QueryTokens::start(node_program(), &["--allow-origin", "https://app.example"]).await;
     let sample = sample.replace(
         "127.0.0.1:8787",
         &chat.cluster.replicas[0].address().to_string(),

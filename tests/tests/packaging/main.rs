@@ -7,5 +7,4 @@ mod operator;
 mod packages;
 mod proxies;
 
-/// The `tidemark` program as cargo built it for these tests.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");
+use tidemark_tests::node_program;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidemark_tests::program::Group;
 use tidemark_tests::{free_ports, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const PATIENCE: Duration = Duration::from_secs(180);
 
@@ -33,7 +33,8 @@ async fn run(page: &str, ports: &[u16]) -> String {
     for folder in [&programs, &work] {
         std::fs::create_dir(folder).expect("make a folder");
     }
-    std::os::unix::fs::symlink(PROGRAM, programs.join("tidemark")).expect("link the program");
+    std::os::unix::fs::symlink(node_program(), programs.join("tidemark"))
+        .expect("link the program");
     let path = std::env::var("PATH").expect("a search path");
     let output = File::create(&printed).expect("make a file for the output");
     let mut shell = Command::new("bash");

@@ -8,7 +8,7 @@ use tidemark_skip::skipped;
 use tidemark_tests::program::{self, Group};
 use tidemark_tests::{Api, free_ports, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Longest that making or installing a package may take.
 const WORK_WAIT: Duration = Duration::from_secs(300);
@@ -19,7 +19,7 @@ async fn each_package_installs_a_program_that_runs_a_cluster() {
     let place = place.path();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/package");
     let mut make = Command::new(script);
-    make.args([PROGRAM.as_ref(), place]);
+    make.args([node_program().as_ref(), place]);
     // Nobody downloads this one, and it is several times as large as a release.
     make.env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
     make.env("TIDEMARK_GLIBC", "host");

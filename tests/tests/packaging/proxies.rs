@@ -16,7 +16,7 @@ use tidemark_tests::{Api, Authority, Cluster, Place, TransferTool, free_ports, w
 use tokio::time::timeout;
 use tokio_tungstenite::client_async;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 pub(crate) const NGINX: &str = include_str!("../../../deploy/proxy/nginx.conf");
 const CADDY: &str = include_str!("../../../deploy/proxy/Caddyfile");
@@ -87,7 +87,7 @@ async fn check_outage(base: &str, roots: &Path) {
 async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
     let home = tempfile::tempdir().expect("make a temporary directory");
     let roots = Authority::found(home.path()).roots();
-    let mut cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let mut cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     let sample = sample.replace("127.0.0.1:8787", &cluster.replicas[0].address().to_string());
     let at_root = sample
         .replace("redir /sql /sql/ 308", "")
@@ -133,7 +133,7 @@ async fn check_transfers(base: &str, roots: &Path, database: &str) {
         .await;
     assert_eq!(tool.export(database).await.matches(&text).count(), 3);
 
-    let mut shell = Command::new(PROGRAM);
+    let mut shell = Command::new(node_program());
     shell
         .args(["shell", "--url", base, "--database", database, "--tls-ca"])
         .arg(roots);

@@ -9,23 +9,21 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::json;
+use tidemark_migrations::file_name::{FileName, Kind};
+use tidemark_migrations::layout::{CHECKSUM_SIGN, Member};
+use tidemark_migrations::{script, sections};
 use tidemark_protocol::sql::skip_to_statement;
+use tidemark_protocol::{Right, failure_texts};
 
-use super::file_name::{FileName, Kind};
-use super::layout::{CHECKSUM_SIGN, Member};
 use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
 use super::plan::Plan;
-use super::{Checks, DatabaseArgs, changed_files, checksums, local, script, sections};
+use super::{Checks, DatabaseArgs, changed_files, checksums, local};
 use crate::commands::statements::FlawedGuard;
 use crate::commands::transfer::{Refused, Target};
 use crate::progress;
 use crate::terminal::{self, note};
 
 const CHECK_DROPS: &str = "PRAGMA check_drops;";
-/// The node's error for that check has these words.
-const CHECK_FAILED: &str = "check_drops failed: ";
-/// The node's error has these words if the token may not create a table.
-const NO_SCHEMA_RIGHT: &str = "does not have the right 'schema'";
 
 /// `apply` gives up if other clients outdate so many of its plans.
 pub(super) const PLANS_MAX: usize = 20;
@@ -327,7 +325,9 @@ impl Migration {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
             }
             // A migration of rows needs no right to create tables.
-            if error.to_string().contains(NO_SCHEMA_RIGHT) && checksum.take().is_some() {
+            if failure_texts::is_missing_right(&error.to_string(), Right::Schema)
+                && checksum.take().is_some()
+            {
                 continue;
             }
             // Without the table, a refusal by the check could pass for an error in the file.
@@ -364,20 +364,17 @@ impl Migration {
     /// Names the place of an error by its line. The node's statement number also counts the statements that were added.
     fn locate(&self, sql: &str, refusal: &str) -> anyhow::Error {
         let name = &self.name;
-        if let Some((_, harm)) = refusal.split_once(CHECK_FAILED) {
+        if let Some(harm) = failure_texts::why_check_drops_failed(refusal) {
             return anyhow!(
                 "{name} was rolled back: {harm}. To keep the rows that refer to a rebuilt table, begin the file with \
                  `PRAGMA foreign_keys=OFF;` and copy none of them back. To apply it as it is, give --skip-row-check {name}"
             );
         }
-        let (message, place) = refusal
-            .split_once(", in statement ")
-            .unwrap_or((refusal, ""));
-        let message = without_offset(message);
-        let place = place.split_once(" on line ");
-        match place.and_then(|(_, rest)| rest.split_once(": ")) {
+        let location = failure_texts::split_location(refusal);
+        let message = without_offset(location.map_or(refusal, |(message, ..)| message));
+        match location {
             // The last line is the record. Foreign keys are checked there.
-            Some((line, statement)) if line.parse() != Ok(sql.lines().count()) => {
+            Some((_, line, statement)) if line != sql.lines().count() => {
                 anyhow!("{name}, line {line}: {message}, in {statement}")
             }
             Some(_) if message.starts_with(NOT_KEPT) => {

@@ -4,8 +4,8 @@ use std::io::Write as _;
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
+use tidemark_migrations::layout::Member;
 
-use super::layout::Member;
 use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
 use super::other_tools::State;
 use super::plan::Plan;

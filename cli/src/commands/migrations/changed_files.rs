@@ -1,8 +1,8 @@
 //! Finds the files whose SQL has changed since they were applied. No migration runs until the user has dealt with them.
 
 use anyhow::{Context as _, ensure};
+use tidemark_migrations::file_name::{FileName, Kind};
 
-use super::file_name::{FileName, Kind};
 use super::ledger::Ledger;
 use super::plan::Plan;
 use super::undo::recorded_name;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 use ring::digest::{Context, SHA256};
 use tidemark_client::{Error, FailureKind};
+use tidemark_migrations::sections;
 use tidemark_protocol::dump::{quote_text, quoted};
 use tidemark_protocol::sql::tokens;
 
 use super::ledger::Ledger;
-use super::sections;
 
 /// The table has the name of the table of migrations, followed by this.
 pub(super) const SUFFIX: &str = "_sql_checksums";

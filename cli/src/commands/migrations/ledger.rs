@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 use serde::Deserialize;
 use tidemark_client::{Client, Error, FailureKind, Past};
+use tidemark_migrations::file_name::Kind;
+use tidemark_migrations::layout::{CHECKSUM_SIGN, Member};
 use tidemark_protocol::dump::quoted;
 
-use super::file_name::Kind;
-use super::layout::{CHECKSUM_SIGN, Member};
 use crate::access::NodeArgs;
 use crate::commands::transfer::{Refused, Target};
 use crate::output::double_quoted_string;

@@ -4,15 +4,14 @@ use anyhow::{Context as _, anyhow};
 use tempfile::TempDir;
 use tidemark_apps::VIEW;
 use tidemark_engine::SqliteFile;
+use tidemark_migrations::file_name::Kind;
+use tidemark_migrations::folder::Folder;
+use tidemark_migrations::layout::Layout;
+use tidemark_migrations::{script, sections};
 use tidemark_protocol::Rules;
 use tidemark_protocol::Value;
 use tidemark_protocol::render::{Discard, ResultSink, RowCollector};
 use tidemark_protocol::sql::skip_to_statement;
-
-use super::file_name::Kind;
-use super::folder::Folder;
-use super::layout::Layout;
-use super::{script, sections};
 
 /// The database that the migrations of a folder make.
 pub(crate) struct LocalSchema {

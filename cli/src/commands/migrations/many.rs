@@ -15,13 +15,13 @@ use std::rc::Rc;
 
 use anyhow::Context as _;
 use tidemark_client::{CellId, Client, MatchedDatabase};
+use tidemark_migrations::folder::Folder;
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::pattern::NamePattern;
 
 pub(super) use self::apply::RolloutArgs;
 use super::apply::{Migration, PLANS_MAX, keeps_changing, pending};
 use super::checksums::{self, Checksums};
-use super::folder::Folder;
 use super::ledger::Ledger;
 use super::plan::Plan;
 use super::{ANSWER_WAIT, Checks, DatabaseArgs, TABLE_DEFAULT, other_tools};

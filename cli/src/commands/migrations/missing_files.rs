@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use super::file_name::{FileName, Kind, base_name};
-use super::folder::Folder;
+use tidemark_migrations::file_name::{FileName, Kind, base_name};
+use tidemark_migrations::folder::Folder;
+
 use super::other_tools::Table;
 use crate::terminal::note;
 

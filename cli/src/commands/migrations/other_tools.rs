@@ -6,11 +6,11 @@ use std::sync::LazyLock;
 use anyhow::Context as _;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
+use tidemark_migrations::file_name::{FileName, Kind, base_name, split_version};
+use tidemark_migrations::folder::Folder;
+use tidemark_migrations::layout::{CHECKSUM_SIGN, Member};
 use tidemark_protocol::dump::quoted;
 
-use super::file_name::{FileName, Kind, base_name, split_version};
-use super::folder::Folder;
-use super::layout::{CHECKSUM_SIGN, Member};
 use super::ledger::Ledger;
 
 /// In older versions it has no names, but the SHA-256 of each file.

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
+use tidemark_migrations::file_name::{FileName, Kind};
+use tidemark_migrations::folder::Folder;
+use tidemark_migrations::layout::{CHECKSUM_SIGN, Layout, Member};
+use tidemark_migrations::second_folder::{self, Shared};
 
 use super::changed_files::{self, ChangedFile};
 use super::checksums::{self, Checksums};
-use super::file_name::{FileName, Kind};
-use super::folder::Folder;
-use super::layout::{CHECKSUM_SIGN, Layout, Member};
 use super::ledger::{Entry, Ledger};
 use super::missing_files::MissingFiles;
 use super::other_tools::{self, Listed, State, Table};
-use super::second_folder::{self, Shared};
 use crate::terminal::note;
 
 #[derive(Debug)]

@@ -15,10 +15,10 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
 use tidemark_client::{Bookmark, Error, FailureKind, HistoryEntry, HistoryQuery, Past};
+use tidemark_migrations::folder::Folder;
 use tidemark_protocol::Seq;
 
 use super::apply::{PLANS_MAX, keeps_changing};
-use super::folder::Folder;
 use super::ledger::{Entry, Ledger};
 use crate::terminal;
 

@@ -23,14 +23,6 @@ const CLOSERS: [&str; 19] = [
     "OR", "ORDER", "THEN", "UNION", "WHEN", "WHERE",
 ];
 
-/// The values that an expression can have besides the word.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum OtherValues {
-    None,
-    NumbersOrNull,
-    Any,
-}
-
 /// Whether the query sums up, tests or sorts by this double-quoted word, or compares it with a constant.
 pub(super) fn is_used_as_column(sql: &str, word: &str) -> bool {
     let tokens = Vec::from_iter(tokens(sql));
@@ -52,12 +44,12 @@ fn is_string_pointless(
 ) -> bool {
     // SQLite computes with the number that a string begins with.
     let is_name = word.starts_with(|it: char| it.is_alphabetic() || it == '_');
-    let mut others = OtherValues::None;
+    // Whether the expression in `span` has no other value than the word.
+    let mut is_constant = true;
     loop {
         let (before, after) = (&tokens[..span.start], &tokens[span.end..]);
         let follows = |words: &[&str]| before.last().is_some_and(|it| it.is_any(words));
         let precedes = |words: &[&str]| after.first().is_some_and(|it| it.is_any(words));
-        let is_constant = others == OtherValues::None;
         // `||` and JSON's arrows take strings, and bind more tightly than arithmetic.
         let is_after_arrow = follows(&[">"])
             && before
@@ -82,7 +74,7 @@ fn is_string_pointless(
         );
         let is_only_argument = follows(&["(", "DISTINCT"]) && precedes(&[")"]);
         if tokens[group.start].is("CASE") {
-            others = others.max(other_results(inner, &["THEN", "ELSE"]));
+            is_constant = false;
         } else if function.kind == TokenKind::Sign || function.is_any(&OPENERS) {
             if !is_only_argument {
                 return false;
@@ -90,10 +82,8 @@ fn is_string_pointless(
         } else if function.is_any(&NUMERIC_FUNCTIONS) {
             return is_name;
         } else if function.is_any(&["count", "max", "min"]) && is_only_argument {
-            // `count(CASE WHEN … THEN "x" END)` counts rows, and any string serves for that.
-            let counts_rows = function.is("count") && follows(&["("]);
-            return is_constant
-                || (others == OtherValues::NumbersOrNull && is_name && !counts_rows);
+            // `max(CASE WHEN … THEN "yes" END)` makes sense with a string.
+            return is_constant;
         } else {
             if function.is("CAST") {
                 let target = after
@@ -111,10 +101,8 @@ fn is_string_pointless(
                 && is_constant
             {
                 return word.parse::<f64>().is_err();
-            } else if function.is_any(&["if", "iif"]) {
-                others = others.max(other_results(inner, &[","]));
             } else if function.is_any(&CONDITIONALS) || function.is_any(&["max", "min"]) {
-                others = OtherValues::Any;
+                is_constant = false;
             } else {
                 return is_constant
                     && is_only_argument
@@ -143,21 +131,6 @@ fn enclosing_group(tokens: &[Token<'_>], span: &Range<usize>) -> Option<Range<us
     let open = tokens[..span.start].iter().rposition(|it| left(it) > 0)?;
     let close = tokens[span.end..].iter().position(|it| right(it) < 0)?;
     Some(open..span.end + close + 1)
-}
-
-/// Judges the results of a conditional expression, one of which has the word. Each result follows one of `markers`.
-fn other_results(inner: &[Token<'_>], markers: &[&str]) -> OtherValues {
-    let mut depth = depth_counter();
-    let results = inner
-        .windows(2)
-        .filter(|it| depth(&it[0]) == 0 && it[0].is_any(markers));
-    let is_number = |it: &Token<'_>| {
-        it.is_any(&["NULL", "-"]) || it.text.starts_with(|first: char| first.is_ascii_digit())
-    };
-    match results.filter(|it| !is_number(&it[1])).count() {
-        0 | 1 => OtherValues::NumbersOrNull,
-        _ => OtherValues::Any,
-    }
 }
 
 /// Whether a constant between these tokens makes a condition or a sort key that is the same for all rows.
@@ -223,9 +196,6 @@ mod tests {
             "@ - 1",
             "sum(CASE WHEN id > 1 THEN @ ELSE id END)",
             "avg(iif(id IN (1, 2), 0, (@)))",
-            "max(CASE id WHEN 1 THEN @ END)",
-            "min(iif(id, @, 0))",
-            "count(DISTINCT iif(id, @, NULL))",
             "total(coalesce(id, CASE WHEN id THEN max(@, 0) END))",
             "group_concat(DISTINCT @)",
             "sum(CASE WHEN @ THEN 1 END)",
@@ -249,6 +219,9 @@ mod tests {
             "sum(CASE plan WHEN @ THEN 1 END)",
             "sum(iif(plan IS NOT @, 1, 0))",
             "count(CASE WHEN id THEN @ END)",
+            "max(CASE id WHEN 1 THEN @ END)",
+            "min(iif(id, @, 0))",
+            "count(DISTINCT iif(id, @, NULL))",
             r#"max(iif(id, @, "free"))"#,
             "max(CASE WHEN id THEN plan ELSE @ END)",
             "count(DISTINCT coalesce(plan, @))",

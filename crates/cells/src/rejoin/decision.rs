@@ -15,22 +15,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use serde::Deserialize;
+use tidemark_catalogue::moves::recovery::{Content, Neighbour, Stay};
+use tidemark_catalogue::registry::{NameState, Registered};
+use tidemark_protocol::LocalId;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, LocalId};
 
-use crate::registry::NameState;
-use crate::steps::{Action, Content, Neighbour, Stay};
-
-/// A row of the registry.
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct Registered {
-    pub(super) uuid: DatabaseId,
-    name: String,
-    state: NameState,
-    pub(super) cell: CellId,
-    moves: u32,
-}
+use crate::steps::Action;
 
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Decision {

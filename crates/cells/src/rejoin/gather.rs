@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use tidemark_catalogue::settings::set_cell;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Epoch, Failure, Term};
 
 use crate::check::PAUSE_NOTICED;
 use crate::failures::refused;
 use crate::operations::Operations;
-use crate::statements::{set_cell, statement};
 use crate::steps::{Description, Step};
 
 impl Operations {
@@ -40,12 +40,8 @@ impl Operations {
         let cluster = &self.cluster;
         // Replicas, which may be all that was left of the home, lack the registry.
         cluster.registry().create(term).await?;
-        let with_names = statement(
-            "SELECT DISTINCT json(cell) FROM names WHERE forget_ms IS NULL",
-            [],
-        );
         let mut wanted = named.clone();
-        wanted.extend(self.read_registry::<CellId>(with_names).await?);
+        wanted.extend(cluster.registry().cells().await?);
         let mut found = BTreeMap::from([(CellId::HOME, self.describe(CellId::HOME).await?)]);
         loop {
             let lists = found.values().filter_map(|it| it.settings.cells.as_ref());

@@ -1,11 +1,11 @@
 //! Tells another cell what this one knows about it. Any voter answers: it sees only what is committed, and that stays true.
 
+use tidemark_catalogue::moves;
 use tidemark_protocol::{Epoch, Failure};
 
 use crate::cluster::Cluster;
 use crate::evidence::{ARRIVALS_MAX, Arrival, Evidence, Inquiry};
 use crate::failures::refused;
-use crate::moves_table;
 
 impl Cluster {
     /// Answers an inquiry. A cell that does not count, or not yet, refuses.
@@ -31,11 +31,7 @@ impl Cluster {
         }
         let mut rows = Vec::new();
         if inquiry.wants_arrivals {
-            let newest = format!(
-                "rowid IN (SELECT rowid FROM moves WHERE cell = ? AND +state IN ('open', 'done') \
-                 ORDER BY rowid DESC LIMIT {ARRIVALS_MAX})"
-            );
-            rows = moves_table::select(&*self.voter, &newest, [cell.0.into()]).await?;
+            rows = moves::arrivals_from(&*self.voter, cell, ARRIVALS_MAX).await?;
         }
         let arrivals = rows.into_iter().filter_map(|row| {
             Some(Arrival {

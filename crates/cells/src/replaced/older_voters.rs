@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tidemark_directory::{ClusterSettings, SETTINGS_PATH, VoterError};
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
-use tidemark_protocol::{Epoch, LocalId, Position};
+use tidemark_protocol::{Epoch, LocalId, Position, failure_texts};
 
 use crate::cluster::Cluster;
 use crate::evidence::{ARRIVALS_MAX, Arrival, Evidence, Inquiry};
@@ -12,9 +12,6 @@ use crate::failures::unavailable;
 use crate::questions::{HOME_PATH, Message, Question};
 use crate::steps::{STEP_PATH, Step};
 use crate::waits::ROUND_WAIT;
-
-/// The words with which such a home refuses every question from an epoch before a cell's last rejoin.
-const REPLACED: &str = "was recovered on other nodes";
 
 /// The part of the answer to [`Step::Stays`] that describes a move.
 #[derive(Deserialize)]
@@ -94,7 +91,8 @@ impl Cluster {
                 .call_voter(CellId::HOME, url, HOME_PATH, Some(&message), ROUND_WAIT);
         match asked.await {
             Ok(IgnoredAny) => Ok(None),
-            Err(VoterError::Failed(failure)) if failure.message.contains(REPLACED) => {
+            // A home of 0.2.0 refuses every request from an epoch before the cell's last rejoin.
+            Err(VoterError::Failed(failure)) if failure_texts::is_replaced(&failure) => {
                 Ok(Some(Epoch(message.epoch.0.saturating_add(1))))
             }
             Err(error) => Err(error),

@@ -115,7 +115,7 @@ impl Encoder {
         }
         let database = record.header().database;
         let mut out = Vec::with_capacity(4 * HEADER_BYTES);
-        out.extend_from_slice(&record.encoded()[..HEADER_BYTES]);
+        record.encoded().slice(0..HEADER_BYTES).append_to(&mut out);
         for (number, page) in record.pages() {
             out.extend_from_slice(&number.0.to_le_bytes());
             self.put(Key::Page(database, number), page, &mut out);

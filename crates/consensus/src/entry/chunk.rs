@@ -8,7 +8,7 @@
 //! chunk of a command could complete another command of the same length whose own last chunk was refused.
 
 use bytes::{Buf, BufMut, Bytes};
-use tidemark_protocol::transaction::{RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use tidemark_protocol::transaction::{RECORD_BYTES_MAX, RecordBytes, TRANSACTION_BYTES_MAX};
 
 use super::Proposal;
 use super::command::Command;
@@ -30,7 +30,7 @@ pub(crate) struct Chunk {
     pub(super) offset: u32,
     /// Kind of the command.
     pub(super) kind: u8,
-    pub(super) data: Bytes,
+    pub(super) data: RecordBytes,
     pub(super) origin: Origin,
 }
 
@@ -89,12 +89,12 @@ impl Chunk {
         header
     }
 
-    pub(crate) fn body(&self) -> &Bytes {
+    pub(crate) fn body(&self) -> &RecordBytes {
         &self.data
     }
 
     /// Makes the chunk of `command` that begins at `offset`.
-    pub(crate) fn cut(command: &Command, number: u64, offset: usize, data: Bytes) -> Self {
+    pub(crate) fn cut(command: &Command, number: u64, offset: usize, data: RecordBytes) -> Self {
         let narrow = |n: usize| u32::try_from(n).expect("a command is bounded");
         let chunk = Self {
             number,
@@ -110,7 +110,7 @@ impl Chunk {
 
     pub(super) fn without_data(&self) -> Self {
         Self {
-            data: Bytes::new(),
+            data: RecordBytes::default(),
             ..self.clone()
         }
     }
@@ -134,7 +134,7 @@ impl Chunk {
             length: bytes.get_u32_le(),
             offset: bytes.get_u32_le(),
             kind: bytes.get_u8(),
-            data: bytes,
+            data: bytes.into(),
             origin: Origin::default(),
         };
         chunk.validate(command_bytes_max)?;

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use tidemark_engine::genesis_position;
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::transaction::TransactionError;
+use tidemark_protocol::transaction::{RecordBytes, TransactionError};
 use tidemark_protocol::{LocalId, Transaction, TransactionBuilder, TransactionHeader};
 
 use super::chunk::ChunkError;
@@ -93,7 +93,7 @@ impl Command {
         }
     }
 
-    pub(crate) fn body(&self) -> &Bytes {
+    pub(crate) fn body(&self) -> &RecordBytes {
         match self {
             Self::Transaction(transaction) => transaction.encoded(),
         }
@@ -141,9 +141,9 @@ mod tests {
             5,
         );
         let stored = Bytes::from_static(include_bytes!("../../testdata/entry-19"));
-        assert_eq!((copy.kind(), copy.body()), (19, &stored));
+        assert_eq!((copy.kind(), &copy.body().copy()), (19, &stored));
         assert_eq!(Command::decode(19, stored), Ok(copy));
-        let other = crate::testing::transaction(1, 1).encoded().clone();
+        let other = crate::testing::transaction(1, 1).encoded().copy();
         assert_eq!(Command::decode(19, other), Err(CommandError::Copy));
     }
 }

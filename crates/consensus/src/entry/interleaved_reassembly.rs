@@ -149,7 +149,7 @@ impl<P> InterleavedReassembly<P> {
             }
             Record::OwnCommand(command) => Record::OwnCommand(command),
             Record::Arriving(mut arriving) => {
-                let add = move || arriving.push(&chunk.data).map(|()| arriving);
+                let add = move || arriving.push(&chunk.data.on_heap()).map(|()| arriving);
                 Record::Arriving(self.disk.run(add).await??)
             }
         };
@@ -181,7 +181,7 @@ impl<P> InterleavedReassembly<P> {
 }
 
 fn complete(mut arriving: Arriving, last: &Chunk) -> io::Result<Command> {
-    arriving.push(&last.data)?;
+    arriving.push(&last.data.on_heap())?;
     let transaction = arriving.finish();
     let transaction = transaction.map_err(|error: TransactionError| {
         io::Error::new(io::ErrorKind::InvalidData, CommandError::from(error))

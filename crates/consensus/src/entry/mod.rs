@@ -5,6 +5,8 @@ pub(crate) mod command;
 pub(crate) mod interleaved_reassembly;
 pub(crate) mod reassembly;
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
 use self::chunk::Chunk;
@@ -33,10 +35,12 @@ impl Proposal {
     }
 
     /// Returns the body in two pieces. The first may be empty.
-    pub(crate) fn pieces(&self) -> (Vec<u8>, &Bytes) {
+    pub(crate) fn pieces(&self) -> (Vec<u8>, Cow<'_, Bytes>) {
         match self {
-            Self::Whole(command) => (Vec::new(), command.body()),
-            Self::Chunk(chunk) | Self::Interleaved(chunk) => (chunk.header(), chunk.body()),
+            Self::Whole(command) => (Vec::new(), command.body().on_heap()),
+            Self::Chunk(chunk) | Self::Interleaved(chunk) => {
+                (chunk.header(), chunk.body().on_heap())
+            }
         }
     }
 

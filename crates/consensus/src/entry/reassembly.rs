@@ -17,8 +17,9 @@
 //! - Memory holds the chunks of one command, at most [`super::chunk::COMMAND_BYTES_MAX`], and as much again while they
 //!   are joined. The node that split the command joins nothing, as long as the log's cache has the first chunk.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::BytesMut;
 use tidemark_protocol::Term;
+use tidemark_protocol::transaction::RecordBytes;
 
 use super::chunk::{Chunk, Origin};
 use super::command::{Command, CommandError};
@@ -34,7 +35,7 @@ struct Incomplete<P> {
     term: Term,
     /// The header that the next chunk must have.
     next: Chunk,
-    pieces: Vec<Bytes>,
+    pieces: Vec<RecordBytes>,
     before: P,
 }
 
@@ -150,7 +151,7 @@ pub(crate) struct Complete {
     origin: Origin,
     kind: u8,
     length: u32,
-    pieces: Vec<Bytes>,
+    pieces: Vec<RecordBytes>,
 }
 
 impl Complete {
@@ -161,7 +162,7 @@ impl Complete {
         }
         let mut body = BytesMut::with_capacity(self.length as usize);
         for data in self.pieces {
-            body.put_slice(&data);
+            data.append_to(&mut body);
         }
         Command::decode(self.kind, body.freeze())
     }
@@ -169,6 +170,8 @@ impl Complete {
 
 #[cfg(test)]
 mod tests {
+    use bytes::{BufMut, Bytes};
+
     use super::*;
     use crate::entry::Proposal;
     use crate::entry::chunk::{ChunkError, HEADER_BYTES, split};
@@ -270,7 +273,7 @@ mod tests {
                 panic!("one command")
             };
             assert_eq!(*effect, command);
-            effect.body().as_ptr() == command.body().as_ptr()
+            effect.body().on_heap().as_ptr() == command.body().on_heap().as_ptr()
         };
         assert!(!in_memory(read.collect()));
         assert!(in_memory(split));

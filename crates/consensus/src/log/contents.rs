@@ -101,7 +101,7 @@ impl Contents {
     /// An empty log whose first segment begins at this offset.
     pub(super) fn new(options: LogOptions, begins: u64) -> Self {
         Self {
-            cached_bytes: Reservation::empty(options.cache.clone(), Holder::COMMIT),
+            cached_bytes: Reservation::empty(options.cache.clone(), Holder::NODE),
             options,
             state: LogState::default(),
             entries: VecDeque::new(),

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::MembershipError;
 use super::transfer::HOLD_MAX;
-use crate::consensus::Inner;
+use crate::consensus::{DynInner, SharedInner};
 use crate::types::{Cell, LogId, Membership};
 use crate::{Consensus, Member};
 
@@ -186,10 +186,10 @@ fn new_voters(
 
 /// Whenever this node leads, finishes a change that an earlier leader or a caller's deadline left half way. Returns
 /// when consensus stops.
-pub(crate) async fn finish_changes(consensus: Weak<Inner>, mut server: ServerReceiver) {
+pub(crate) async fn finish_changes(consensus: Weak<DynInner>, mut server: ServerReceiver) {
     loop {
         if half_way(&server.borrow_watched()) {
-            let Some(inner) = consensus.upgrade() else {
+            let Some(inner) = consensus.upgrade().map(SharedInner) else {
                 return;
             };
             Consensus { inner }.finish_change().await;

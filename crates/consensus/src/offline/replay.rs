@@ -295,7 +295,7 @@ impl<'s> Chunks<'s> {
             Reassembled::Complete(chunks) => {
                 let command = chunks.join().map_err(io::Error::other)?;
                 let mut spilled = Arriving::new(Box::new(Spill::new(self.scratch)?));
-                spilled.push(command.body())?;
+                spilled.push(&command.body().on_heap())?;
                 spilled.finish().map_err(io::Error::other)?
             }
             Reassembled::Incomplete | Reassembled::Stray => return Ok(None),

@@ -13,7 +13,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidemark_protocol::{Incarnation, NodeId, Term};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -193,7 +192,7 @@ impl Chunks {
         let body = self.command.body();
         let begin = index * self.size;
         let end = (begin + self.size).min(body.len());
-        let data = Bytes::copy_from_slice(&body[begin..end]);
+        let data = body.slice(begin..end).copy().into();
         Chunk::cut(&self.command, self.number, begin, data)
     }
 }

@@ -12,8 +12,8 @@ pub(crate) type Share = [Reservation; 2];
 
 /// Takes `bytes` if they fit. A proposal that is larger than the whole pool passes when it is alone.
 pub(super) fn take(budget: &Budget, bytes: usize) -> Option<Share> {
-    let one = budget.proposals.try_reserve(Holder::COMMIT, 1)?;
-    let mut memory = Reservation::empty(budget.proposal_bytes.clone(), Holder::COMMIT);
+    let one = budget.proposals.try_reserve(Holder::NODE, 1)?;
+    let mut memory = Reservation::empty(budget.proposal_bytes.clone(), Holder::NODE);
     let fits = |used| used == 0 || used + bytes <= budget.proposal_bytes.size();
     memory.grow_if(bytes, fits).then_some([one, memory])
 }

@@ -165,7 +165,7 @@ impl RequestTable {
 
     /// Returns an empty table that spills into a database's directory what the budget has no room for.
     pub fn empty(directory: &DiskPath, budget: &Budget, database: LocalId) -> Self {
-        let holder = Holder::COMMIT.of(database);
+        let holder = Holder::of(database);
         Self {
             memory: Some(Memory {
                 answers: Reservation::empty(budget.kept_answer_bytes.clone(), holder),

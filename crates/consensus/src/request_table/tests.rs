@@ -107,9 +107,9 @@ fn record_of_a_move_brings_the_requests_between_its_positions() {
 
     let command = Command::Transaction(record);
     let stored = Bytes::from_static(include_bytes!("../../testdata/entry-21"));
-    assert_eq!((command.kind(), command.body()), (21, &stored));
+    assert_eq!((command.kind(), &command.body().copy()), (21, &stored));
     assert_eq!(Command::decode(21, stored), Ok(command));
-    let other = transaction(1, 1, b"[]").encoded().clone();
+    let other = transaction(1, 1, b"[]").encoded().copy();
     assert_eq!(Command::decode(21, other), Err(CommandError::Moved));
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tidemark_host::budget::{Holder, Permit};
+use tidemark_host::budget::Permit;
 use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure};
@@ -108,9 +108,7 @@ impl Directory {
     }
 
     async fn admit(&self, deadline: Deadline) -> Result<Permit, Failure> {
-        let permit = deadline
-            .timeout(self.lookups.reserve(Holder::REQUEST, 1))
-            .await;
+        let permit = deadline.timeout(self.lookups.reserve(1)).await;
         permit.map_err(|_late| {
             let max = self.lookups.size();
             let text = format!("this node is looking up {max} databases, its limit");

@@ -10,6 +10,8 @@
 //!
 //! Trap: a system call raises no signal, but fails with `EFAULT`. So bytes of a view are copied before they go to a socket or a
 //! plain file.
+//!
+//! For an encoded record, [`RecordBytes`](tidemark_protocol::transaction::RecordBytes) enforces this rule.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

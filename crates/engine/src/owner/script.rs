@@ -25,6 +25,7 @@ use std::ffi::CStr;
 use std::io;
 use std::ops::Range;
 
+use tidemark_protocol::failure_texts::with_location;
 use tidemark_protocol::sql::{tokens, unquoted};
 use tidemark_protocol::{Right, Rights, Rules, Statement};
 
@@ -218,7 +219,7 @@ impl<'s> Script<'s> {
                 ""
             };
             let number = error.statement + 1;
-            error.message += &format!(", in statement {number} on line {line}: {shown}{more}");
+            error.message = with_location(&error.message, number, line, &(shown + more));
         }
         error
     }

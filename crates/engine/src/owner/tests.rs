@@ -118,7 +118,7 @@ fn applying_waits_for_a_reader_of_the_header() {
     let made = execute(&mut owner, "CREATE TABLE t(a)")
         .expect("valid")
         .expect("writes");
-    let memory = Reservation::empty(Pool::new(usize::MAX), Holder::REQUEST);
+    let memory = Reservation::empty(Pool::new(usize::MAX), Holder::NODE);
     let wal = Overlay::new(directory.path().to_owned(), TRANSACTION_BYTES_MAX, memory);
     let wait = Options::default().checkpoint_wait;
     let other = owner

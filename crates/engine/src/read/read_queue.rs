@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use tidemark_host::budget::{Holder, Permit, WaitingPool};
+use tidemark_host::budget::{Permit, WaitingPool};
 use tidemark_host::os::thread_time;
 use tidemark_host::{Threads, on_thread};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -113,15 +113,11 @@ impl ReadQueue {
     }
 }
 
-pub(super) async fn acquire(
-    of_database: &Arc<Semaphore>,
-    of_node: &WaitingPool,
-    holder: Holder,
-) -> Slots {
+pub(super) async fn acquire(of_database: &Arc<Semaphore>, of_node: &WaitingPool) -> Slots {
     let never = "no permit is ever closed";
     Slots {
         _of_database: Arc::clone(of_database).acquire_owned().await.expect(never),
-        _of_node: of_node.reserve(holder, 1).await,
+        _of_node: of_node.reserve(1).await,
     }
 }
 
@@ -165,7 +161,7 @@ impl Database {
             },
             _slots: permit,
         };
-        let (budget, holder) = (self.budget(), Holder::REQUEST.of(self.id()));
+        let budget = self.budget();
         let readers_max = self.shared().options.readers_max;
         if budget.is_short_of_requests() && lasting.available_permits() == 0 {
             return Some(Err(ReadError::Busy { readers_max }));
@@ -173,12 +169,12 @@ impl Database {
         // The read keeps its place in this queue while it is tried with a brief permit.
         let mut lasting = pin!(timeout_at(
             deadline.into(),
-            acquire(lasting, &budget.lasting_reads, holder)
+            acquire(lasting, &budget.lasting_reads)
         ));
         let found = tokio::select! {
             biased;
             found = &mut lasting => found,
-            permit = acquire(brief, &budget.brief_reads, holder) => {
+            permit = acquire(brief, &budget.brief_reads) => {
                 let permit = grant(deadline, true, permit);
                 let run = on_thread(threads, move || {
                     let outcome = read_briefly(permit, &mut read);

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidemark_host::budget::{Holder, WaitingPool};
+use tidemark_host::budget::WaitingPool;
 use tidemark_host::{ProcessorUse, block_until};
 use tokio::sync::Semaphore;
 
@@ -25,7 +25,6 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Turns {
     of_database: Arc<Semaphore>,
     of_node: WaitingPool,
-    holder: Holder,
 }
 
 /// Takes the turns of one request.
@@ -40,11 +39,10 @@ pub(crate) struct TurnTaker {
 }
 
 impl Turns {
-    pub(crate) fn new(of_node: WaitingPool, holder: Holder) -> Self {
+    pub(crate) fn new(of_node: WaitingPool) -> Self {
         Self {
             of_database: Arc::new(Semaphore::new(of_node.size())),
             of_node,
-            holder,
         }
     }
 
@@ -75,7 +73,7 @@ impl TurnTaker {
         self.turn = None;
         if is_node_busy {
             let turns = &self.turns;
-            let turn = acquire(&turns.of_database, &turns.of_node, turns.holder);
+            let turn = acquire(&turns.of_database, &turns.of_node);
             self.turn = block_until(self.deadline.min(Instant::now() + WAIT_MAX), turn);
         }
         (self.slice_began, self.before) = (Instant::now(), Some(ProcessorUse::now()));
@@ -89,7 +87,7 @@ mod tests {
     #[test]
     fn a_busy_node_has_one_turn_for_each_core_and_no_read_waits_beyond_its_deadline() {
         let cores = WaitingPool::new(2);
-        let database = || Turns::new(cores.clone(), Holder::REQUEST);
+        let database = || Turns::new(cores.clone());
         let (first, second) = (database(), database());
         let mut reads = [&first, &first, &second].map(|turns| turns.begin(Instant::now()));
         let holders = |reads: &[TurnTaker; 3]| reads.each_ref().map(|it| it.turn.is_some());

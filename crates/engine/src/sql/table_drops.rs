@@ -15,8 +15,8 @@ mod step;
 use std::collections::BTreeSet;
 use std::ffi::CStr;
 
-use tidemark_protocol::Value;
 use tidemark_protocol::sql::{tokens, unquoted};
+use tidemark_protocol::{Value, failure_texts};
 
 use self::contents::Contents;
 use self::step::Step;
@@ -234,7 +234,7 @@ impl DropCheck {
             return Ok(());
         }
         let harm = Vec::from_iter(harm).join("; ");
-        let message = format!("check_drops failed: {harm}");
+        let message = failure_texts::check_drops_failed(&harm);
         Err(RunError::Sql(own_error(&message, statement)))
     }
 

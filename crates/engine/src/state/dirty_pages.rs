@@ -42,7 +42,7 @@ impl DirtyPages {
         if count == 0 || self.len() + count > PAGES_MAX {
             return false;
         }
-        let holder = Holder::COMMIT.of(transactions[0].header().database);
+        let holder = Holder::of(transactions[0].header().database);
         let mut memory = Reservation::empty(pool, holder);
         if !memory.try_grow(count * PAGE_SIZE) {
             return false;

@@ -125,7 +125,7 @@ impl Shared {
         let connection = Connection::open(&self.files.main, wal, &setup)?;
         let (budget, patterns) = (&self.options.budget, &self.options.patterns);
         connection.report_load(budget, self.id);
-        Ok(connection.charged_to(budget, patterns.clone(), Holder::REQUEST.of(self.id)))
+        Ok(connection.charged_to(budget, patterns.clone(), Holder::of(self.id)))
     }
 
     pub(crate) fn position(&self) -> Option<Position> {

@@ -1,9 +1,8 @@
 //! The catalogue as a database: what is read of its changes is what it is as a whole.
 
-use tidemark_protocol::catalogue::{
-    BOOKMARK_KEY, CHANGES_SCHEMA, Catalogue, CatalogueReader, CatalogueReading, PRIMARY_REGION,
-    SCHEMA,
-};
+use tidemark_catalogue::changes::CHANGES_SCHEMA;
+use tidemark_catalogue::settings::{BOOKMARK_KEY, PRIMARY_REGION};
+use tidemark_catalogue::{Catalogue, CatalogueReader, CatalogueReading, first_schema};
 use tidemark_protocol::{LocalId, Value};
 
 use crate::support::{Node, soon, with};
@@ -37,7 +36,7 @@ fn take_changes(node: &Node, known: &mut Catalogue) {
 
 fn make() -> Node {
     let mut node = Node::new();
-    node.commit(SCHEMA);
+    node.commit(&first_schema());
     let settings = vec![
         Value::Text(BOOKMARK_KEY.to_owned()),
         Value::Blob(vec![7; 16]),

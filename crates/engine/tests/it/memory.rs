@@ -89,7 +89,7 @@ fn a_schema_is_read_only_for_a_statement_and_only_if_there_is_room() {
         &options.budget.schema_bytes,
     );
     let of_owner = schemas.used();
-    let others = statements.reserve_anyway(Holder::REQUEST, 35 * MIB);
+    let others = statements.reserve_anyway(Holder::NODE, 35 * MIB);
     let _pages = node.database.snapshot().unwrap();
     let refusal = node.try_read(&[statement("SELECT 1")]);
     assert!(matches!(

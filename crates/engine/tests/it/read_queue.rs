@@ -94,7 +94,7 @@ async fn the_last_places_for_requests_are_not_for_reads_that_would_wait() {
     // One poll takes the only lasting permit.
     assert!(timeout(Duration::ZERO, &mut endless).await.is_err());
     let requests = &options.budget.requests;
-    let _others = requests.reserve_anyway(Holder::REQUEST, requests.size() - 10);
+    let _others = requests.reserve_anyway(Holder::NODE, requests.size() - 10);
     let refused = count(Arc::clone(&noisy.database), 1000, PATIENCE).await;
     assert!(
         matches!(refused, Err(ReadError::Busy { .. })),

@@ -241,7 +241,7 @@ fn stamps_become_part_of_the_record() {
     );
     assert_eq!((header.base.seq, header.next.seq), (Seq(0), Seq(1001)));
     assert_eq!(header.database, id());
-    let decoded = tidemark_protocol::Transaction::decode(made.encoded().clone()).unwrap();
+    let decoded = tidemark_protocol::Transaction::decode(made.encoded().copy()).unwrap();
     assert_eq!(decoded, made);
 }
 

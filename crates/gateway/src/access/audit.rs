@@ -32,7 +32,7 @@ const TEXT_CHARS_MAX: usize = 128;
 
 /// Who sent a request.
 #[derive(Clone, Debug)]
-pub(crate) enum Principal {
+pub enum Principal {
     /// Any client of a node that asks for no token.
     Anonymous,
     /// A client with an upload or download link.
@@ -43,7 +43,7 @@ pub(crate) enum Principal {
 
 /// The holder of a token.
 #[derive(Debug)]
-pub(crate) struct Subject {
+pub struct Subject {
     name: String,
     /// The token's identifier, or its place in the token file.
     token: String,
@@ -98,7 +98,7 @@ fn cut(text: &str) -> String {
 
 /// The object of an action.
 #[derive(Clone, Debug)]
-pub(crate) struct Object {
+pub struct Object {
     name: String,
     database: Option<DatabaseId>,
     /// The database that it was created from.
@@ -131,7 +131,7 @@ impl Object {
 
 /// Writes audit events to the log, and to the audit trail if there is one.
 #[derive(Clone)]
-pub(crate) struct Audit(Arc<Sinks>);
+pub struct Audit(Arc<Sinks>);
 
 struct Sinks {
     refusals: Refusals,
@@ -189,7 +189,7 @@ impl Audit {
         }
     }
 
-    pub(crate) fn refuse(&self, who: &Principal, object: Option<&Object>, why: &impl fmt::Display) {
+    pub fn refuse(&self, who: &Principal, object: Option<&Object>, why: &impl fmt::Display) {
         let Some(left_out) = self.0.refusals.admit() else {
             return;
         };
@@ -218,7 +218,7 @@ impl Audit {
     }
 
     /// Returns the newest matching entries, newest first. Without an audit trail there are none.
-    pub(crate) async fn query(&self, filter: AuditFilter) -> Result<Vec<AuditEntry>, Failure> {
+    pub async fn query(&self, filter: AuditFilter) -> Result<Vec<AuditEntry>, Failure> {
         match &self.0.table {
             Some(table) => table.query(filter).await,
             None => Ok(Vec::new()),

@@ -63,15 +63,15 @@ pub struct AuditEntry {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct AuditFilter {
+pub struct AuditFilter {
     /// The first time that matches, in milliseconds since 1970.
-    pub(crate) since: u64,
+    pub since: u64,
     /// The first time that no longer matches.
-    pub(crate) until: u64,
+    pub until: u64,
     /// The name or UUID of a database.
-    pub(crate) database: Option<String>,
+    pub database: Option<String>,
     /// The number of newest entries to return.
-    pub(crate) count: usize,
+    pub count: usize,
 }
 
 /// The audit trail of a node. Clones share it.

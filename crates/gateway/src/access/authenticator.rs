@@ -30,7 +30,7 @@ const AUTH_KEY: HeaderName = HeaderName::from_static("x-auth-key");
 type Identity = (Principal, Result<Option<Signed>, Failure>);
 
 /// Finds the principal and the permissions of a request.
-pub(crate) struct Authenticator {
+pub struct Authenticator {
     /// If it is empty, the API is open.
     pub(super) keyring: Keyring,
     /// The host names of this node, besides its loopback addresses.
@@ -103,7 +103,7 @@ impl Authenticator {
     }
 
     /// Whether one of this node's keys has signed a token. A node that asks for no tokens accepts any.
-    pub(crate) fn accepts(&self, token: &str) -> bool {
+    pub fn accepts(&self, token: &str) -> bool {
         self.keyring.is_empty() || self.keyring.signed(token.as_bytes()).is_ok()
     }
 
@@ -169,7 +169,7 @@ pub(super) fn unauthenticated() -> Failure {
 }
 
 /// Returns the token in the headers of a request.
-pub(crate) fn header_token(headers: &HeaderMap) -> Option<&[u8]> {
+pub fn header_token(headers: &HeaderMap) -> Option<&[u8]> {
     headers
         .get(AUTHORIZATION)
         .and_then(|value| bearer(value.as_bytes()))

@@ -24,8 +24,7 @@ use tidemark_protocol::{
 };
 
 use self::restrictions::KnownRights;
-pub(crate) use self::restrictions::is_suspension;
-pub(crate) use self::sql::Purpose;
+pub use self::sql::Purpose;
 use super::audit::{Audit, Object, Principal};
 use super::transaction_owners::Owners;
 use super::{Credential, Grants, RateLimit};
@@ -43,10 +42,10 @@ pub(crate) enum Permissions {
 }
 
 /// Holds the node, and what the checks of all callers share.
-pub(crate) struct Guard {
+pub struct Guard {
     node: Arc<dyn Node>,
-    pub(crate) audit: Audit,
-    pub(crate) usage: Option<Arc<UsageCounter>>,
+    pub audit: Audit,
+    pub usage: Option<Arc<UsageCounter>>,
     rate_limit: RateLimit,
     owners: Owners,
     /// Time that SQLite may work on the statements of one request.
@@ -91,7 +90,7 @@ impl Guard {
     }
 
     /// Returns the caller of work that continues in a task of its own.
-    pub(crate) fn attach(&self, detached: Detached) -> Caller<'_> {
+    pub fn attach(&self, detached: Detached) -> Caller<'_> {
         Caller {
             cached: Mutex::new(detached.cached),
             entry: detached.entry,
@@ -100,7 +99,7 @@ impl Guard {
     }
 
     /// Counts usage of a database that came by way of the region `entry`, or else directly.
-    pub(crate) fn count_usage(&self, database: DatabaseId, entry: Option<&Region>, usage: &Usage) {
+    pub fn count_usage(&self, database: DatabaseId, entry: Option<&Region>, usage: &Usage) {
         if let Some(counter) = &self.usage {
             counter.count(database, entry, usage, || {
                 self.node.name(database).unwrap_or_default()
@@ -109,12 +108,12 @@ impl Guard {
     }
 
     /// Counts rows that a stream has sent for its token, and fails if that is over its rate.
-    pub(crate) fn count_sent(&self, who: &Principal, rows: u64) -> Result<(), Failure> {
+    pub fn count_sent(&self, who: &Principal, rows: u64) -> Result<(), Failure> {
         self.rate_limit.count_sent(who, rows)
     }
 
     /// Fails if a stream of changes is closed to this token. Changes have the rows as they were before.
-    pub(crate) fn check_changes(&self, credential: &Credential) -> Result<(), Failure> {
+    pub fn check_changes(&self, credential: &Credential) -> Result<(), Failure> {
         if credential.opens_history() {
             return Ok(());
         }
@@ -125,7 +124,7 @@ impl Guard {
 }
 
 /// Who sent a request, and what it may do. No other request shares it.
-pub(crate) struct Caller<'g> {
+pub struct Caller<'g> {
     guard: &'g Guard,
     /// It decides which right the request needs on any database that it names.
     pub(crate) route: Route,
@@ -144,7 +143,7 @@ pub(crate) struct Caller<'g> {
 }
 
 /// A caller on its way to another task: see [`Guard::attach`].
-pub(crate) struct Detached {
+pub struct Detached {
     route: Route,
     who: Principal,
     permissions: Result<Permissions, Failure>,
@@ -154,7 +153,7 @@ pub(crate) struct Detached {
 }
 
 impl Caller<'_> {
-    pub(crate) fn detach(&self) -> Detached {
+    pub fn detach(&self) -> Detached {
         Detached {
             route: self.route,
             who: self.who.clone(),
@@ -165,21 +164,21 @@ impl Caller<'_> {
     }
 
     /// Notes the region in which the request has entered the cluster, if another node has forwarded it.
-    pub(crate) fn entered_at(mut self, entry: Option<Region>) -> Self {
+    pub fn entered_at(mut self, entry: Option<Region>) -> Self {
         self.entry = entry;
         self
     }
 
-    pub(crate) fn count_usage(&self, database: DatabaseId, usage: &Usage) {
+    pub fn count_usage(&self, database: DatabaseId, usage: &Usage) {
         self.guard.count_usage(database, self.entry.as_ref(), usage);
     }
 
-    pub(crate) fn is_admitted(&self) -> bool {
+    pub fn is_admitted(&self) -> bool {
         self.permissions.is_ok()
     }
 
     /// Fails if the token was refused, and records that.
-    pub(crate) fn check_token(&self) -> Result<(), Failure> {
+    pub fn check_token(&self) -> Result<(), Failure> {
         let Err(failure) = &self.permissions else {
             return Ok(());
         };
@@ -188,7 +187,7 @@ impl Caller<'_> {
     }
 
     /// Returns what accompanies this caller's request about a database.
-    pub(crate) fn call(
+    pub fn call(
         &self,
         database: DatabaseId,
         deadline: Deadline,
@@ -197,7 +196,7 @@ impl Caller<'_> {
         deadline.call(self.rights(database), request)
     }
 
-    pub(crate) fn rights(&self, database: DatabaseId) -> Rights {
+    pub fn rights(&self, database: DatabaseId) -> Rights {
         let name = || Cow::Owned(self.guard.node.name(database).unwrap_or_default());
         self.rights_of(database, name)
     }
@@ -225,7 +224,7 @@ impl Caller<'_> {
         }
     }
 
-    pub(crate) fn check(&self, database: DatabaseId, right: Right) -> Result<(), Failure> {
+    pub fn check(&self, database: DatabaseId, right: Right) -> Result<(), Failure> {
         if self.rights(database).has(right) {
             return Ok(());
         }
@@ -235,7 +234,7 @@ impl Caller<'_> {
     }
 
     /// Fails unless the caller has this right on a database of this name.
-    pub(crate) fn check_name(&self, name: &str, right: Right) -> Result<(), Failure> {
+    pub fn check_name(&self, name: &str, right: Right) -> Result<(), Failure> {
         if self.rights_on(name).has(right) {
             return Ok(());
         }
@@ -243,7 +242,7 @@ impl Caller<'_> {
     }
 
     /// Returns the template from which the caller's databases are created on first use.
-    pub(crate) fn template(&self) -> Option<&str> {
+    pub fn template(&self) -> Option<&str> {
         match &self.permissions {
             Ok(Permissions::Granted(grants)) => grants.template.as_deref(),
             Ok(Permissions::All) | Err(_) => None,
@@ -299,7 +298,7 @@ impl Caller<'_> {
     }
 
     /// Fails unless the caller has this right on all databases, as operations on the whole cluster require.
-    pub(crate) fn check_everywhere(&self, right: Right) -> Result<(), Failure> {
+    pub fn check_everywhere(&self, right: Right) -> Result<(), Failure> {
         if self.rights_by(Grants::everywhere).has(right) {
             return Ok(());
         }
@@ -309,7 +308,7 @@ impl Caller<'_> {
     }
 
     /// Fails if the token opens only the present. `what` names the thing that shows an earlier state, or deleted values.
-    pub(crate) fn check_history(&self, what: &str) -> Result<(), Failure> {
+    pub fn check_history(&self, what: &str) -> Result<(), Failure> {
         match &self.permissions {
             Ok(Permissions::All) => Ok(()),
             Ok(Permissions::Granted(grants)) if grants.opens_history => Ok(()),
@@ -318,7 +317,7 @@ impl Caller<'_> {
     }
 
     /// Fails if a read names a past state, and the token opens only the present.
-    pub(crate) fn check_freshness(&self, freshness: Freshness) -> Result<(), Failure> {
+    pub fn check_freshness(&self, freshness: Freshness) -> Result<(), Failure> {
         match freshness {
             Freshness::At(_) => self.check_history("reading a past state"),
             Freshness::Any | Freshness::Linearizable | Freshness::MaxStaleness(_) => Ok(()),
@@ -326,12 +325,12 @@ impl Caller<'_> {
     }
 
     /// Fails if the token or the database is over the rate limit.
-    pub(crate) fn check_rate(&self, database: DatabaseId) -> Result<(), Failure> {
+    pub fn check_rate(&self, database: DatabaseId) -> Result<(), Failure> {
         self.guard.rate_limit.check(&self.who, database)
     }
 
     /// Counts rows for the token and for the database.
-    pub(crate) fn count_rows(&self, database: DatabaseId, rows: u64) {
+    pub fn count_rows(&self, database: DatabaseId, rows: u64) {
         self.guard.rate_limit.count(&self.who, database, rows);
     }
 

@@ -25,7 +25,7 @@ use crate::metrics::Route;
 
 /// A token as a client presented it, or the lack of one.
 #[derive(Clone)]
-pub(crate) struct Credential {
+pub struct Credential {
     token: Option<Arc<str>>,
     /// The version of the keyring that knew the token.
     version: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Credential {
 
 impl Credential {
     /// Returns a credential that opens nothing, even at a node that asks for no tokens.
-    pub(crate) fn none() -> Self {
+    pub fn none() -> Self {
         Self {
             token: None,
             version: 0,
@@ -52,7 +52,7 @@ impl Credential {
     }
 
     /// Returns the credential of an end user. The caller must run nothing with it but the app's named statements.
-    pub(crate) fn of_user(token: &str, user: User) -> Self {
+    pub fn of_user(token: &str, user: User) -> Self {
         let name = format!("{}/{}", user.app.name, user.subject);
         let subject = Subject::new(Some(&name), None, Owner::of(&format!("user {name}")));
         let grants = Arc::new(Grants::of_user(&user));
@@ -64,13 +64,13 @@ impl Credential {
         }
     }
 
-    pub(crate) fn user(&self) -> Option<&Arc<User>> {
+    pub fn user(&self) -> Option<&Arc<User>> {
         self.user.as_ref().map(|(user, _)| user)
     }
 
     /// Returns the credential for running `statement`. If the token is for another query, every use of the result fails.
     #[must_use]
-    pub(crate) fn for_query(mut self, statement: &mut Statement) -> Self {
+    pub fn for_query(mut self, statement: &mut Statement) -> Self {
         if let Ok(Some(signed)) = &self.signed
             && let Some(query) = signed.query()
         {
@@ -84,20 +84,20 @@ impl Credential {
 
     /// Returns a credential with which a token for one query can find its database. The caller must read nothing with it.
     #[must_use]
-    pub(crate) fn for_its_database(mut self) -> Self {
+    pub fn for_its_database(mut self) -> Self {
         self.has_its_query = true;
         self
     }
 
-    pub(crate) fn who(&self) -> Principal {
+    pub fn who(&self) -> Principal {
         self.who.clone()
     }
 
-    pub(crate) fn token(&self) -> Option<&str> {
+    pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    pub(crate) fn owner(&self) -> Option<Owner> {
+    pub fn owner(&self) -> Option<Owner> {
         match &self.who {
             Principal::Token(subject) => Some(subject.owner),
             Principal::Anonymous | Principal::Link | Principal::Unauthenticated => None,
@@ -105,18 +105,18 @@ impl Credential {
     }
 
     /// Whether the token's rights reach past states too.
-    pub(crate) fn opens_history(&self) -> bool {
+    pub fn opens_history(&self) -> bool {
         self.user.is_none() && !matches!(&self.signed, Ok(Some(signed)) if !signed.opens_history())
     }
 
     /// Returns when the token expires, in milliseconds since 1970.
-    pub(crate) fn expires_ms(&self) -> Option<u64> {
+    pub fn expires_ms(&self) -> Option<u64> {
         let signed = self.signed.as_ref().ok()?.as_ref()?;
         Some(signed.until_ms).filter(|it| *it != u64::MAX)
     }
 
     /// Returns the claim of a token for one query, and its expiry in milliseconds since 1970.
-    pub(crate) fn query(&self) -> Option<(&QueryClaim, u64)> {
+    pub fn query(&self) -> Option<(&QueryClaim, u64)> {
         let signed = self.signed.as_ref().ok()?.as_ref()?;
         Some((&signed.query()?.claim, signed.until_ms))
     }
@@ -124,14 +124,14 @@ impl Credential {
 
 impl Gateway {
     /// Returns the credential of a request: `token=` in its URL, or else its header.
-    pub(crate) fn credential(&self, head: &Parts) -> Credential {
+    pub fn credential(&self, head: &Parts) -> Credential {
         let mut pairs = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
         let token = pairs.find(|(name, _)| name == "token");
         self.credential_with(head, token.as_ref().map(|(_, token)| &**token))
     }
 
     /// Like [`Self::credential`], for a caller that has read `token=` itself.
-    pub(crate) fn credential_with(&self, head: &Parts, in_url: Option<&str>) -> Credential {
+    pub fn credential_with(&self, head: &Parts, in_url: Option<&str>) -> Credential {
         let Some(token) = in_url else {
             let token = header_token(&head.headers).and_then(|it| str::from_utf8(it).ok());
             return self.identify(head, token);
@@ -146,7 +146,7 @@ impl Gateway {
     }
 
     /// Returns the credential of a token in a message on the WebSocket that `head` opened.
-    pub(crate) fn credential_of(&self, head: &Parts, token: &str) -> Credential {
+    pub fn credential_of(&self, head: &Parts, token: &str) -> Credential {
         self.identify(head, Some(token))
     }
 
@@ -166,7 +166,7 @@ impl Gateway {
     }
 
     /// Returns the caller that a credential stands for now.
-    pub(crate) fn caller_of(&self, route: Route, credential: &Credential) -> Caller<'_> {
+    pub fn caller_of(&self, route: Route, credential: &Credential) -> Caller<'_> {
         self.guard
             .caller(route, credential.who(), self.permissions(credential))
     }
@@ -184,7 +184,7 @@ impl Gateway {
     }
 
     /// Fails if the token has expired or was revoked, or if the node no longer has it or its key.
-    pub(crate) fn recheck(&self, credential: &mut Credential) -> Result<(), Failure> {
+    pub fn recheck(&self, credential: &mut Credential) -> Result<(), Failure> {
         self.valid(credential)?;
         let keyring = &self.authenticator.keyring;
         let version = keyring.version();

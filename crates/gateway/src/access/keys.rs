@@ -1,19 +1,14 @@
 //! Generates and reads the keys of signed tokens (EdDSA with Ed25519, RFC 8037), and signs and verifies with them.
-//!
-//! jsonwebtoken has no backend for ring, which this program uses anyway. [`PROVIDER`] is that backend.
 
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::{BASE64_URL_SAFE, BASE64_URL_SAFE_NO_PAD};
-use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
-use jsonwebtoken::errors::{ErrorKind, Result as JwtResult};
-use jsonwebtoken::signature::{self, Signer, Verifier};
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, crypto, encode};
 use ring::rand::SystemRandom;
-use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tidemark_apps::jwt::{self, Key, Token};
 use tidemark_host::credential_text;
 use tidemark_protocol::{Failure, FailureKind};
 
@@ -30,7 +25,7 @@ const PRIVATE_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 const KEY_BYTES: usize = 32;
-/// The two names of the one algorithm. RFC 9864 has introduced the second, which jsonwebtoken does not know.
+/// The two names of the one algorithm. RFC 9864 has introduced the second.
 const ALGORITHMS: [&str; 2] = ["EdDSA", "Ed25519"];
 const PUBLIC: &str = "PUBLIC KEY";
 const PRIVATE: &str = "PRIVATE KEY";
@@ -51,7 +46,7 @@ pub enum KeyError {
 /// The public keys, any of which may have signed a token.
 #[derive(Clone, Default, derive_more::Debug)]
 #[debug("TokenKeys({})", _0.len())]
-pub struct TokenKeys(Vec<DecodingKey>);
+pub struct TokenKeys(Vec<Key>);
 
 impl TokenKeys {
     /// Reads a file with one or more keys in PEM, or with one key as libSQL's server takes it: 32 bytes in URL-safe
@@ -71,7 +66,7 @@ impl TokenKeys {
             let key = BASE64_URL_SAFE_NO_PAD.decode(text).ok();
             let key = key.filter(|key| key.len() == KEY_BYTES);
             let key = key.ok_or_else(|| unusable("want PEM, or 32 bytes in URL-safe base64"))?;
-            return Ok(Self(vec![DecodingKey::from_ed_der(&key)]));
+            return Ok(Self(vec![Key::ed25519(&key)]));
         }
         let items = pem::parse_many(text).map_err(|error| unusable(&error.to_string()))?;
         // Without any key, and without other tokens, the node would be open to all.
@@ -87,14 +82,14 @@ impl TokenKeys {
             let key = item.contents().strip_prefix(&PUBLIC_HEAD);
             let key = key.filter(|key| item.tag() == PUBLIC && key.len() == KEY_BYTES);
             let key = key.ok_or_else(|| unusable("want public keys of Ed25519"))?;
-            Ok(DecodingKey::from_ed_der(key))
+            Ok(Key::ed25519(key))
         });
         keys.collect::<Result<_, _>>().map(Self)
     }
 
     #[cfg(test)]
     pub(crate) fn of(keys: &[&SigningKey]) -> Self {
-        let keys = keys.iter().map(|key| DecodingKey::from_ed_der(&key.public));
+        let keys = keys.iter().map(|key| Key::ed25519(&key.public));
         Self(keys.collect())
     }
 
@@ -109,15 +104,9 @@ impl TokenKeys {
             alg: String,
         }
 
-        let parts = || {
-            let (signed, signature) = str::from_utf8(token).ok()?.rsplit_once('.')?;
-            let (head, claims) = signed.split_once('.')?;
-            let [head, claims] =
-                [head, claims].map(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
-            let Head { alg } = serde_json::from_slice(&head?).ok()?;
-            Some((alg, claims?, signed.as_bytes(), signature))
-        };
-        let (algorithm, claims, signed, signature) = parts().ok_or_else(unauthenticated)?;
+        let token = str::from_utf8(token).ok().and_then(Token::<Head>::parse);
+        let token = token.ok_or_else(unauthenticated)?;
+        let algorithm = &token.header.alg;
         let refused = |text| Failure::new(FailureKind::Unauthenticated, text);
         if !ALGORITHMS.contains(&algorithm.as_str()) {
             let shown: String = algorithm.chars().take(20).collect();
@@ -126,12 +115,8 @@ impl TokenKeys {
                  signatures: sign it with an Ed25519 key, as \"EdDSA\" or \"Ed25519\""
             )));
         }
-        install();
-        let has_signed = |key| crypto::verify(signature, signed, key, Algorithm::EdDSA);
-        if !self.0.iter().any(|key| has_signed(key).unwrap_or(false)) {
-            return Err(unauthenticated());
-        }
-        serde_json::from_slice(&claims).map_err(|error| {
+        let claims = self.0.iter().find_map(|key| token.verify(key, algorithm));
+        serde_json::from_slice(claims.ok_or_else(unauthenticated)?).map_err(|error| {
             refused(format!(
                 "Authentication error: this node cannot read the token's claims: {error}"
             ))
@@ -214,10 +199,10 @@ impl SigningKey {
     }
 
     fn sign_any(&self, claims: &impl Serialize) -> String {
-        install();
-        let key = EncodingKey::from_ed_der(&self.der);
-        let signed = encode(&Header::new(Algorithm::EdDSA), claims, &key);
-        signed.expect("claims are plain data, and the key was used before")
+        let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&self.der);
+        let pair = pair.expect("the key was parsed before");
+        let claims = serde_json::to_string(claims).expect("claims are plain data");
+        jwt::sign(&pair, r#"{"typ":"JWT","alg":"EdDSA"}"#, &claims)
     }
 }
 
@@ -228,63 +213,6 @@ fn read(path: &Path) -> Result<String, KeyError> {
         path: path.to_owned(),
         source,
     })
-}
-
-/// Offers only ring's Ed25519.
-static PROVIDER: CryptoProvider = CryptoProvider {
-    signer_factory: signer,
-    verifier_factory: verifier,
-    key_utils: KeyUtils::new_unimplemented(),
-};
-
-/// Installs the provider, of which jsonwebtoken has one per process.
-fn install() {
-    // This fails if it is installed already.
-    let _ = PROVIDER.install_default();
-}
-
-struct Signing(Ed25519KeyPair);
-
-struct Verifying(Vec<u8>);
-
-fn signer(algorithm: &Algorithm, key: &EncodingKey) -> JwtResult<Box<dyn JwtSigner>> {
-    let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(key.as_bytes()).ok();
-    let pair = pair.filter(|_| *algorithm == Algorithm::EdDSA);
-    let pair = pair.ok_or(ErrorKind::InvalidKeyFormat)?;
-    Ok(Box::new(Signing(pair)))
-}
-
-fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> JwtResult<Box<dyn JwtVerifier>> {
-    if *algorithm != Algorithm::EdDSA {
-        return Err(ErrorKind::InvalidAlgorithm.into());
-    }
-    Ok(Box::new(Verifying(key.try_get_as_bytes()?.to_vec())))
-}
-
-impl Signer<Vec<u8>> for Signing {
-    fn try_sign(&self, message: &[u8]) -> Result<Vec<u8>, signature::Error> {
-        Ok(self.0.sign(message).as_ref().to_vec())
-    }
-}
-
-impl JwtSigner for Signing {
-    fn algorithm(&self) -> Algorithm {
-        Algorithm::EdDSA
-    }
-}
-
-impl Verifier<Vec<u8>> for Verifying {
-    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
-        let key = UnparsedPublicKey::new(&ED25519, &self.0);
-        let verified = key.verify(message, signature);
-        verified.map_err(|_| signature::Error::new())
-    }
-}
-
-impl JwtVerifier for Verifying {
-    fn algorithm(&self) -> Algorithm {
-        Algorithm::EdDSA
-    }
 }
 
 #[cfg(test)]

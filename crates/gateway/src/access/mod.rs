@@ -8,7 +8,7 @@
 //! 4. [`audit`] records what was done and refused, and [`audit_trail`] keeps the entries for administrators.
 
 pub(crate) mod audit;
-pub(crate) mod audit_trail;
+pub mod audit_trail;
 mod authenticator;
 mod caller;
 mod claims;
@@ -22,15 +22,17 @@ mod token_permit;
 mod transaction_owners;
 
 pub use self::audit_trail::{AuditEntry, AuditTrail};
-pub(crate) use self::authenticator::{Authenticator, header_token, is_loopback};
-pub(crate) use self::caller::{Caller, Guard, Permissions, Purpose, is_suspension};
+pub(crate) use self::authenticator::is_loopback;
+pub use self::authenticator::{Authenticator, header_token};
+pub(crate) use self::caller::Permissions;
+pub use self::caller::{Caller, Guard, Purpose};
 pub use self::claims::Claims;
 pub(crate) use self::claims::{Grants, PresentedClaims};
-pub(crate) use self::credential::Credential;
+pub use self::credential::Credential;
 pub use self::keyring::Keyring;
 pub use self::keys::{KeyError, SigningKey, TokenKeys};
 pub use self::query_claim::QueryClaim;
 pub(crate) use self::rate_limit::RateLimit;
 pub(crate) use self::required_right::required_right;
 pub(crate) use self::token_permit::TokenPermit;
-pub(crate) use self::transaction_owners::Owner;
+pub use self::transaction_owners::Owner;

@@ -20,7 +20,7 @@ const GENERATION_MAX: usize = 32_768;
 
 /// The identity of a token's holder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Owner([u8; SHA256_OUTPUT_LEN]);
+pub struct Owner([u8; SHA256_OUTPUT_LEN]);
 
 impl Owner {
     /// Returns the owner that `identity` describes. The text itself is not kept: it may be a secret.

@@ -41,21 +41,21 @@ const DISCARDED_BYTES_MAX: usize = 64 << 20;
 const OVERLOADED_WAIT: Duration = Duration::from_secs(1);
 
 /// Counts requests and body bytes against the limits.
-pub(crate) struct Admission {
+pub struct Admission {
     limits: Limits,
     budget: Arc<Budget>,
     threads: Arc<dyn Threads>,
 }
 
 /// The permit of one admitted request.
-pub(crate) type RequestPermit<'g> = Reservation<&'g Pool>;
+pub type RequestPermit<'g> = Reservation<&'g Pool>;
 
 /// A share of the memory for bodies. It is `None` if the body is too small to count.
-pub(crate) type BodyPermit = Option<Reservation>;
+pub type BodyPermit = Option<Reservation>;
 
 /// A body in memory, counted as long as this lives.
-pub(crate) struct HeldBody {
-    pub(crate) bytes: Bytes,
+pub struct HeldBody {
+    pub bytes: Bytes,
     counted: BodyPermit,
     /// The memory of what it is parsed into.
     _parsed: BodyPermit,
@@ -80,13 +80,13 @@ impl Admission {
         }
     }
 
-    pub(crate) fn limits(&self) -> &Limits {
+    pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
     /// Takes the permit for one request, and spare memory if the process has no other for it. Dropping them releases them.
-    pub(crate) fn enter(&self, head: &Parts) -> Result<(RequestPermit<'_>, BodyPermit), Failure> {
-        let permit = take_one(&self.budget.requests, Holder::REQUEST).ok_or_else(overloaded)?;
+    pub fn enter(&self, head: &Parts) -> Result<(RequestPermit<'_>, BodyPermit), Failure> {
+        let permit = take_one(&self.budget.requests, Holder::NODE).ok_or_else(overloaded)?;
         let spare = (!self.budget.admits_request(0)).then(|| self.spare(head, SPARE_REQUEST_BYTES));
         Ok((permit, spare.transpose()?))
     }
@@ -99,7 +99,7 @@ impl Admission {
     }
 
     /// Takes the further permit that a long poll needs. Long polls leave half of the places to other requests.
-    pub(crate) fn enter_long_poll(&self, head: &Parts) -> Result<RequestPermit<'_>, Failure> {
+    pub fn enter_long_poll(&self, head: &Parts) -> Result<RequestPermit<'_>, Failure> {
         take_one(&self.budget.long_polls, holder(head)).ok_or_else(|| {
             let max = self.budget.long_polls.size();
             let text = format!(
@@ -110,7 +110,7 @@ impl Admission {
     }
 
     /// Counts bytes that a WebSocket holds among the bodies, until the result is dropped.
-    pub(crate) fn hold(&self, head: &Parts, bytes: usize) -> Result<BodyPermit, Failure> {
+    pub fn hold(&self, head: &Parts, bytes: usize) -> Result<BodyPermit, Failure> {
         let mut counted = None;
         // A small request is not refused, because the rest of its transaction may be on its way.
         if bytes > UNCOUNTED_BYTES_MAX {
@@ -120,7 +120,7 @@ impl Admission {
     }
 
     /// Counts what a WebSocket keeps between its requests, until the result is dropped.
-    pub(crate) fn keep(&self, head: &Parts, bytes: usize) -> Result<Reservation, Failure> {
+    pub fn keep(&self, head: &Parts, bytes: usize) -> Result<Reservation, Failure> {
         let kept = self.budget.socket_bytes.try_reserve(holder(head), bytes);
         kept.ok_or_else(|| {
             let text = "This node has no memory for more stored SQL texts and streams (the pool socket_bytes): close some, or use fewer WebSockets";
@@ -129,33 +129,29 @@ impl Admission {
     }
 
     /// Whether WebSockets should keep as little as they can.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.budget.is_crowded()
+    pub fn should_shrink_buffers(&self) -> bool {
+        self.budget.should_shrink_buffers()
     }
 
     /// Like [`Self::keep`], but even beyond the bound.
-    pub(crate) fn keep_anyway(&self, head: &Parts, bytes: usize) -> Reservation {
+    pub fn keep_anyway(&self, head: &Parts, bytes: usize) -> Reservation {
         self.budget.socket_bytes.reserve_anyway(holder(head), bytes)
     }
 
     /// Returns the memory for large messages of WebSockets that are being read.
-    pub(crate) fn message_bytes(&self) -> WaitingPool {
+    pub fn message_bytes(&self) -> WaitingPool {
         self.budget.message_bytes.clone()
     }
 
     /// Counts the copy of an answer that a WebSocket has yet to send. Its request has run, so it cannot be refused.
-    pub(crate) fn count_answer(&self, bytes: usize) -> BodyPermit {
-        let count = || {
-            self.budget
-                .answer_bytes
-                .reserve_anyway(Holder::REQUEST, bytes)
-        };
+    pub fn count_answer(&self, bytes: usize) -> BodyPermit {
+        let count = || self.budget.answer_bytes.reserve_anyway(Holder::NODE, bytes);
         (bytes > UNCOUNTED_BYTES_MAX).then(count)
     }
 
     /// Reads and decodes a whole body by `deadline`. The rest of a refused body is discarded until then, and the refusal is the
     /// same however long that takes.
-    pub(crate) async fn read(
+    pub async fn read(
         &self,
         head: &Parts,
         body: Body,
@@ -215,7 +211,7 @@ impl Admission {
         let bytes = if all.is_empty() { first } else { all.into() };
         let mut body = HeldBody::new(bytes, counted);
         if body.bytes.first() != Some(&b'{') {
-            body = Box::pin(self.decode(head, body)).await?;
+            body = self.decode(head, body).await?;
         }
         Ok(HeldBody {
             _parsed: self.reserve_parsed(head, &body.bytes)?,
@@ -273,7 +269,7 @@ fn separators(json: &[u8]) -> usize {
 
 /// Returns the holder of what a request reserves before its database is looked up.
 fn holder(head: &Parts) -> Holder {
-    paths::database_of(head).map_or(Holder::REQUEST, |name| Holder::REQUEST.named(&name))
+    paths::database_of(head).map_or(Holder::NODE, |name| Holder::named(&name))
 }
 
 fn take_one(pool: &Pool, holder: Holder) -> Option<RequestPermit<'_>> {
@@ -282,7 +278,7 @@ fn take_one(pool: &Pool, holder: Holder) -> Option<RequestPermit<'_>> {
 }
 
 /// Discards a bounded amount of a body, so that a client which is still sending gets to read the answer.
-pub(crate) async fn discard(mut body: BodyDataStream) {
+pub async fn discard(mut body: BodyDataStream) {
     let mut discarded = 0;
     while discarded < DISCARDED_BYTES_MAX
         && let Some(Ok(chunk)) = body.next().await
@@ -292,12 +288,12 @@ pub(crate) async fn discard(mut body: BodyDataStream) {
 }
 
 /// Returns the failure for a body that this node broke off, because it was damaged or found no memory.
-pub(crate) fn body_failure(error: &axum::Error) -> Option<Failure> {
+pub fn body_failure(error: &axum::Error) -> Option<Failure> {
     crc::as_failure(error).or_else(|| cut_off(error))
 }
 
 /// Returns the failure for input that broke off because the node had no memory for it.
-pub(crate) fn cut_off(error: &(dyn Error + 'static)) -> Option<Failure> {
+pub fn cut_off(error: &(dyn Error + 'static)) -> Option<Failure> {
     let causes = successors(Some(error), |error| (*error).source());
     let mut of_input = causes.filter_map(|error| error.downcast_ref::<io::Error>());
     let is_cut_off = of_input.any(|error| error.kind() == io::ErrorKind::OutOfMemory);

@@ -87,7 +87,7 @@ impl Compressor {
         {
             return false;
         }
-        let Some(permit) = self.encoders.try_reserve(Holder::REQUEST, 1) else {
+        let Some(permit) = self.encoders.try_reserve(Holder::NODE, 1) else {
             return false;
         };
         let Ok(encoder) = Encoder::new(coding, length) else {

@@ -15,9 +15,12 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderValue, Uri};
 use axum::response::Response;
 use serde::Deserialize;
-use tidemark_router::http::header::SEC_FETCH_SITE;
+use tidemark_router::http::header::{self, SEC_FETCH_SITE};
 use tower::{Layer as _, ServiceExt as _};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
+
+use crate::access::is_loopback;
+use crate::http::paths::APPS;
 
 /// How long a browser may remember that a kind of request is allowed.
 const REMEMBERED: Duration = Duration::from_secs(3600);
@@ -69,6 +72,21 @@ pub(crate) fn allow(origins: &[Origin], headers: &HeaderMap) -> bool {
     })
 }
 
+/// Whether a browser's page may send this request. An app's token is its only guard, so any page may. But test users' tokens are
+/// given only to pages on this machine.
+pub(crate) fn allow_for_app(path: &str, headers: &HeaderMap) -> bool {
+    let Some(origin) = path
+        .strip_prefix(APPS)
+        .and_then(|_| header::text(headers, ORIGIN))
+    else {
+        return false;
+    };
+    !path.contains("/test-token")
+        || origin
+            .split_once("://")
+            .is_some_and(|(_, host)| is_loopback(host))
+}
+
 /// Answers the request of an allowed page, or its preflight.
 pub(crate) async fn answer(router: Router, request: Request) -> Result<Response, Infallible> {
     // From here on it does not count as a foreign page, not even at a node that it is forwarded to.
@@ -99,7 +117,7 @@ struct AnyOrigin {
 
 /// Lets any page read the answer to a URL that has its own token. A shared cache gives one copy to all pages, and many CDNs
 /// ignore `Vary: origin`. So this answer must not depend on who asked first.
-pub(crate) fn allow_any(response: &mut Response) {
+pub fn allow_any(response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));

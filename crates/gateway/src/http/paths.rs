@@ -14,31 +14,32 @@ use tidemark_protocol::{DatabaseId, Failure, FailureKind, d1, headers};
 
 use super::header;
 
-pub(crate) use tidemark_router::http::{HEALTH, READY, no_database};
+pub use tidemark_router::http::no_database;
+pub(crate) use tidemark_router::http::{HEALTH, READY};
 
 /// The prefix of Tidemark's additions to D1's API.
-pub(crate) const OWN: &str = "/tidemark/v1/";
+pub const OWN: &str = "/tidemark/v1/";
 /// The prefix of the only routes that end users' tokens open.
-pub(crate) const APPS: &str = "/tidemark/v1/apps/";
+pub const APPS: &str = "/tidemark/v1/apps/";
 
 /// Names the database, for libSQL's clients that can send it.
 const NAMESPACE: HeaderName = HeaderName::from_static("x-namespace");
 
 /// A path with one variable part.
-pub(crate) type NamePath = Result<Path<String>, PathRejection>;
+pub type NamePath = Result<Path<String>, PathRejection>;
 /// The variable parts of a path, by their names in the router.
-pub(crate) type PathParts = Result<Path<HashMap<String, String>>, PathRejection>;
-pub(crate) type DatabasePath = Result<Path<(String, String)>, PathRejection>;
+pub type PathParts = Result<Path<HashMap<String, String>>, PathRejection>;
+pub type DatabasePath = Result<Path<(String, String)>, PathRejection>;
 
 /// Returns the account of a path, after checking its text.
-pub(crate) fn account(path: NamePath) -> Result<String, Failure> {
+pub fn account(path: NamePath) -> Result<String, Failure> {
     let account = variables(path)?;
     check_account(&account)?;
     Ok(account)
 }
 
 /// Returns the database's name or UUID from a path, after checking its text.
-pub(crate) fn database(path: DatabasePath) -> Result<String, Failure> {
+pub fn database(path: DatabasePath) -> Result<String, Failure> {
     let (account, database) = variables(path)?;
     check_account(&account)?;
     check_database(&database)?;
@@ -46,7 +47,7 @@ pub(crate) fn database(path: DatabasePath) -> Result<String, Failure> {
 }
 
 /// Returns the database of a request whose path names none.
-pub(crate) fn outside_path(head: &Parts) -> Result<String, Failure> {
+pub fn outside_path(head: &Parts) -> Result<String, Failure> {
     if let Some(named) = head.headers.get(&NAMESPACE) {
         let named = named.to_str().map(str::to_owned);
         return named.map_err(|_| Failure::bad_request("x-namespace is not plain text"));
@@ -79,20 +80,18 @@ pub(crate) fn database_of(head: &Parts) -> Option<Cow<'_, str>> {
 }
 
 /// Returns the variable parts of a path. Fails if they are not text.
-pub(crate) fn variables<T>(path: Result<Path<T>, PathRejection>) -> Result<T, Failure> {
+pub fn variables<T>(path: Result<Path<T>, PathRejection>) -> Result<T, Failure> {
     let Path(parts) = path.map_err(|rejection| malformed(&rejection.body_text()))?;
     Ok(parts)
 }
 
 /// Reads a value. A failure names the field that has caused it.
-pub(crate) fn parse_fields<'a, T: Deserialize<'a>>(
-    from: impl Deserializer<'a>,
-) -> Result<T, Failure> {
+pub fn parse_fields<'a, T: Deserialize<'a>>(from: impl Deserializer<'a>) -> Result<T, Failure> {
     serde_path_to_error::deserialize(from).map_err(|error| malformed(&error))
 }
 
 /// Reads a query string, as [`parse_fields`] does.
-pub(crate) fn parse_query<'a, T: Deserialize<'a>>(query: &'a str) -> Result<T, Failure> {
+pub fn parse_query<'a, T: Deserialize<'a>>(query: &'a str) -> Result<T, Failure> {
     let pairs = form_urlencoded::parse(query.as_bytes());
     parse_fields(serde_urlencoded::Deserializer::new(pairs))
 }
@@ -109,7 +108,7 @@ fn check_account(account: &str) -> Result<(), Failure> {
 
 /// Checks that a text is a database's UUID or name. It refuses the catalogue: a write to it breaks the cluster, and a
 /// read reveals its secrets.
-pub(crate) fn check_database(name_or_id: &str) -> Result<(), Failure> {
+pub fn check_database(name_or_id: &str) -> Result<(), Failure> {
     match name_or_id.parse::<DatabaseId>() {
         Ok(DatabaseId::CATALOGUE) => Err(no_database(name_or_id)),
         Ok(_) => Ok(()),

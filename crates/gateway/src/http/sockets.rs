@@ -15,25 +15,25 @@ use tokio_util::sync::CancellationToken;
 /// How long a client should wait that got no permit.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 /// About the memory of a subscriber's socket, or of a connection that relays one.
-pub(crate) const SUBSCRIBER_BYTES: usize = 16 << 10;
+pub const SUBSCRIBER_BYTES: usize = 16 << 10;
 /// About the memory of a libSQL client's WebSocket.
-pub(crate) const LIBSQL_BYTES: usize = 40 << 10;
+pub const LIBSQL_BYTES: usize = 40 << 10;
 
 /// Counts the sockets and streams of one node.
-pub(crate) struct Sockets {
+pub struct Sockets {
     budget: Arc<Budget>,
     /// The server cancels it when it closes its connections.
-    pub(crate) closing: CancellationToken,
+    pub closing: CancellationToken,
 }
 
 /// The permit for one socket or stream. It is released with its last clone.
 #[derive(Clone)]
-pub(crate) struct SocketPermit {
+pub struct SocketPermit {
     _counted: Arc<[Reservation; 2]>,
 }
 
 /// Adds one to a gauge until it is dropped.
-pub(crate) struct Counted(Gauge);
+pub struct Counted(Gauge);
 
 impl Sockets {
     pub(crate) fn new(budget: Arc<Budget>, registry: &mut Registry) -> Self {
@@ -45,9 +45,9 @@ impl Sockets {
 
     /// Takes the permit for a socket. `bytes` is its memory that is in no other pool: its buffers, its task and its first waiting
     /// requests.
-    pub(crate) fn take(&self, bytes: usize) -> Result<SocketPermit, Failure> {
+    pub fn take(&self, bytes: usize) -> Result<SocketPermit, Failure> {
         let (pool, handles) = (&self.budget.sockets, &self.budget.file_handles);
-        let permit = pool.try_reserve(Holder::REQUEST, 1);
+        let permit = pool.try_reserve(Holder::NODE, 1);
         let before = pool.used() - usize::from(permit.is_some());
         let reason = match permit {
             None => "which is its limit",
@@ -58,7 +58,7 @@ impl Sockets {
             Some(permit) => match self
                 .budget
                 .idle_socket_bytes
-                .try_reserve(Holder::REQUEST, bytes)
+                .try_reserve(Holder::NODE, bytes)
             {
                 None => "and no memory for more",
                 Some(memory) => {
@@ -75,7 +75,7 @@ impl Sockets {
 }
 
 impl Counted {
-    pub(crate) fn new(gauge: &Gauge) -> Self {
+    pub fn new(gauge: &Gauge) -> Self {
         gauge.inc();
         Self(gauge.clone())
     }

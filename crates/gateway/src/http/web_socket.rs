@@ -6,6 +6,8 @@
 mod metered;
 mod socket;
 
+use std::time::Duration;
+
 use axum::extract::FromRequestParts;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
@@ -22,22 +24,24 @@ use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 
-pub(crate) use self::metered::{Metered, Refused};
-pub(crate) use self::socket::{SEND_WAIT, Socket};
+pub use self::metered::{Metered, Refused};
+pub use self::socket::{SEND_WAIT, Socket};
 
+/// How long a socket stays open without an accepted `hello`.
+pub const HELLO_WAIT: Duration = Duration::from_secs(75);
 /// Longest reason that a frame can close a socket with.
 const REASON_BYTES_MAX: usize = 123;
 
-pub(crate) type Io = TokioIo<Upgraded>;
+pub type Io = TokioIo<Upgraded>;
 
 /// A valid request for a WebSocket.
-pub(crate) struct Upgrade {
+pub struct Upgrade {
     connection: Option<OnUpgrade>,
     accept_key: String,
 }
 
 impl Upgrade {
-    pub(crate) async fn of(head: &mut Parts) -> Result<Self, WebSocketUpgradeRejection> {
+    pub async fn of(head: &mut Parts) -> Result<Self, WebSocketUpgradeRejection> {
         let connection = head.extensions.get::<OnUpgrade>().cloned();
         // axum checks the method, the headers and the connection.
         let _ = WebSocketUpgrade::from_request_parts(head, &()).await?;
@@ -49,7 +53,7 @@ impl Upgrade {
     }
 
     /// Returns the response, and the connection that follows it.
-    pub(crate) fn accept(self) -> (Response, impl Future<Output = Option<Io>>) {
+    pub fn accept(self) -> (Response, impl Future<Output = Option<Io>>) {
         let headers = [
             (CONNECTION, "upgrade"),
             (UPGRADE, "websocket"),
@@ -62,11 +66,11 @@ impl Upgrade {
 }
 
 /// Makes one frame of a message. All but the first are of the kind [`Data::Continue`].
-pub(crate) fn fragment(bytes: Bytes, kind: Data, is_last: bool) -> Message {
+pub fn fragment(bytes: Bytes, kind: Data, is_last: bool) -> Message {
     Message::Frame(Frame::message(bytes, OpCode::Data(kind), is_last))
 }
 
-pub(crate) fn close(code: CloseCode, reason: &str) -> Message {
+pub fn close(code: CloseCode, reason: &str) -> Message {
     let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into();
     Message::Close(Some(CloseFrame { code, reason }))
 }

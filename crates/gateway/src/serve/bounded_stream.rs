@@ -168,7 +168,7 @@ mod tests {
     async fn a_full_memory_ends_long_input_but_neither_short_requests_nor_a_node_s_socket() {
         let budget = Budget::new(Sizes::default());
         budget.keep_within(100, || Some(100));
-        let _crowd = budget.sockets.reserve_anyway(Holder::REQUEST, 1000);
+        let _crowd = budget.sockets.reserve_anyway(Holder::NODE, 1000);
         let (mut client, mut buffer) = (endless(&budget, Protocol::Http1), [0; 4096]);
         for _ in 0..10 {
             client.write_all(b"an answer").await.unwrap();

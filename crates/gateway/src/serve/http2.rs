@@ -25,7 +25,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tidemark_host::Io;
-use tidemark_host::budget::Holder;
 use tidemark_host::eager::eager;
 use tidemark_protocol::Failure;
 use tokio::sync::mpsc;
@@ -37,7 +36,6 @@ use self::stream::{Stream, StreamBody};
 use super::{ServeConfig, Service, StopSignals};
 use crate::http::admission::discard;
 use crate::http::{cors, envelope};
-use crate::watch::response::invite_retry;
 
 /// A client holds further requests back, or opens another connection.
 const STREAMS_MAX: u32 = 256;
@@ -82,7 +80,7 @@ pub(super) async fn serve(
             Some(_) = streams.join_next() => service.leaving.load(Ordering::Acquire),
             Some(work) = opened.recv() => {
                 let permits = usize::from(!streams.is_empty());
-                let permit = service.streams.try_reserve(Holder::REQUEST, permits);
+                let permit = service.streams.try_reserve(permits);
                 let closing = signals.closing.clone();
                 streams.spawn(eager(stream::run(work, permit, config.write_wait, closing)));
                 false
@@ -132,7 +130,10 @@ async fn answer(
         let failure = Failure::overloaded(text);
         let mut response = envelope::failure(&failure);
         response.extensions_mut().insert(failure);
-        if invite_retry(request.headers(), &mut response) {
+        if service
+            .dispatch
+            .invite_retry(request.headers(), &mut response)
+        {
             cors::allow_any(&mut response);
         }
         response

@@ -44,7 +44,7 @@ pub(crate) fn without_literals(statements: &[Statement]) -> String {
 }
 
 /// Whether [`without_literals`] left out the end of this text.
-pub(crate) fn is_cut(text: &str) -> bool {
+pub fn is_cut(text: &str) -> bool {
     text.ends_with(MORE)
 }
 

@@ -12,16 +12,16 @@ const DIGITS: u8 = 1;
 
 /// All requests of a database in an hour.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HourFigures {
+pub struct HourFigures {
     /// Requests that wrote nothing.
-    pub(crate) read_queries: u64,
+    pub read_queries: u64,
     /// Requests that wrote.
-    pub(crate) write_queries: u64,
-    pub(crate) rows_read: u64,
-    pub(crate) rows_written: u64,
-    pub(crate) answer_bytes: u64,
+    pub write_queries: u64,
+    pub rows_read: u64,
+    pub rows_written: u64,
+    pub answer_bytes: u64,
     /// Time in SQLite.
-    pub(crate) duration: Duration,
+    pub duration: Duration,
     /// The distribution of that time, in microseconds. Only recent hours have one.
     durations: Option<Histogram<u32>>,
 }
@@ -50,7 +50,7 @@ impl HourFigures {
     }
 
     /// Adds other figures. The sum has a distribution only if both have one.
-    pub(crate) fn merge(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         self.read_queries += other.read_queries;
         self.write_queries += other.write_queries;
         self.rows_read = self.rows_read.saturating_add(other.rows_read);
@@ -66,26 +66,26 @@ impl HourFigures {
         self.durations.take().is_some()
     }
 
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.read_queries + self.write_queries
     }
 
     /// Returns the 90th percentile of the durations.
-    pub(crate) fn duration_p90(&self) -> Option<Duration> {
+    pub fn duration_p90(&self) -> Option<Duration> {
         let durations = self.durations.as_ref()?;
         Some(Duration::from_micros(durations.value_at_quantile(0.9)))
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct QueryFigures {
+pub struct QueryFigures {
     /// How often the query ran.
-    pub(crate) count: u64,
-    pub(crate) rows_read: u64,
-    pub(crate) rows_written: u64,
-    pub(crate) rows_returned: u64,
+    pub count: u64,
+    pub rows_read: u64,
+    pub rows_written: u64,
+    pub rows_returned: u64,
     /// Time in SQLite.
-    pub(crate) duration: Duration,
+    pub duration: Duration,
 }
 
 impl QueryFigures {

@@ -32,7 +32,7 @@ const FILE_BYTES_MIN: u64 = 4096;
 const FULL_WAIT: Duration = Duration::from_secs(30);
 
 /// The prefix of the folders in which files are converted.
-pub(super) const CONVERSION_PREFIX: &str = "converting-";
+pub const CONVERSION_PREFIX: &str = "converting-";
 
 /// The place and the limits of the spool.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ impl SpoolConfig {
 /// Why a file cannot be kept.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub(crate) enum SpoolError {
+pub enum SpoolError {
     #[error("the files in transit on this node are {used} bytes already, the limit is {max} bytes")]
     Full { used: usize, max: usize },
     #[error("{max} files are in transit on this node, which is the limit")]
@@ -107,7 +107,7 @@ impl From<SpoolError> for Failure {
 /// The directory, and how much is in it.
 #[derive(Debug)]
 pub struct Spool {
-    pub(crate) config: SpoolConfig,
+    pub config: SpoolConfig,
     made: AtomicU64,
 }
 
@@ -130,7 +130,7 @@ impl Spool {
     }
 
     /// Creates a file. It blocks, as do the other file operations here.
-    pub(crate) fn create(self: &Arc<Self>) -> Result<SpoolWriter, SpoolError> {
+    pub fn create(self: &Arc<Self>) -> Result<SpoolWriter, SpoolError> {
         let counted = self.count()?;
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let path = self.config.directory.join(format!("{number}.sql"));
@@ -150,7 +150,7 @@ impl Spool {
     }
 
     /// Like [`Self::create`], for a caller that must not block.
-    pub(crate) async fn create_off_thread(self: &Arc<Self>) -> Result<SpoolWriter, SpoolError> {
+    pub async fn create_off_thread(self: &Arc<Self>) -> Result<SpoolWriter, SpoolError> {
         let spool = Arc::clone(self);
         let made = tokio::task::spawn_blocking(move || spool.create()).await;
         made.expect("making a file does not panic")
@@ -162,9 +162,9 @@ impl Spool {
         let (files, max) = (&budget.spool_files, budget.spool_files.size());
         let mut counted = Counted {
             spool: Arc::clone(self),
-            bytes: Reservation::empty(budget.spool_bytes.clone(), Holder::REQUEST),
+            bytes: Reservation::empty(budget.spool_bytes.clone(), Holder::NODE),
             _file: files
-                .try_reserve(Holder::REQUEST, 1)
+                .try_reserve(Holder::NODE, 1)
                 .ok_or(SpoolError::Files { max })?,
         };
         counted.grow_to(FILE_BYTES_MIN)?;
@@ -172,7 +172,7 @@ impl Spool {
     }
 
     /// Takes over a file on the same disk.
-    pub(super) fn adopt(self: &Arc<Self>, path: &DiskPath) -> Result<Arc<SpoolFile>, SpoolError> {
+    pub fn adopt(self: &Arc<Self>, path: &DiskPath) -> Result<Arc<SpoolFile>, SpoolError> {
         let mut spooled = self.create()?.spooled;
         spooled.bytes = path.size().map_err(io_at("find"))?;
         spooled.counted.grow_to(spooled.bytes)?;
@@ -181,14 +181,14 @@ impl Spool {
     }
 
     /// Whether more than half of either limit is used, or of the room on the disk.
-    pub(crate) fn is_half_full(&self) -> bool {
+    pub fn is_half_full(&self) -> bool {
         let budget = &self.config.budget;
         let pools = [&budget.spool_files, &budget.spool_bytes];
         pools.iter().any(|pool| pool.used() > pool.size() / 2) || self.check_share().is_err()
     }
 
     /// Fails if no further file may begin.
-    pub(super) fn check_room(&self) -> Result<(), SpoolError> {
+    pub fn check_room(&self) -> Result<(), SpoolError> {
         let files = &self.config.budget.spool_files;
         match files.used() < files.size() {
             true => self.check_share(),
@@ -206,7 +206,7 @@ impl Spool {
     }
 
     /// Bytes that more files may take now.
-    pub(super) fn room_bytes(&self) -> Result<u64, SpoolError> {
+    pub fn room_bytes(&self) -> Result<u64, SpoolError> {
         let pool = &self.config.budget.spool_bytes;
         let on_disk = self
             .free_bytes()?
@@ -233,13 +233,13 @@ fn is_conversion_folder(path: &DiskPath) -> bool {
     name.to_string_lossy().starts_with(CONVERSION_PREFIX)
 }
 
-pub(super) fn io_at(doing: &'static str) -> impl Fn(io::Error) -> SpoolError {
+pub fn io_at(doing: &'static str) -> impl Fn(io::Error) -> SpoolError {
     move |cause| SpoolError::Io { doing, cause }
 }
 
 /// A file that is being written. Dropping it deletes the file.
 #[derive(Debug)]
-pub(crate) struct SpoolWriter {
+pub struct SpoolWriter {
     file: DiskFile,
     /// The size of the file when the free space was last checked.
     looked_at: Option<u64>,
@@ -249,14 +249,14 @@ pub(crate) struct SpoolWriter {
 
 impl SpoolWriter {
     /// Lets the file of an import take only half of the room, because its pages need the rest.
-    pub(crate) fn for_import(self) -> Self {
+    pub fn for_import(self) -> Self {
         Self {
             keeps_to_share: true,
             ..self
         }
     }
 
-    pub(crate) fn write(&mut self, piece: &[u8]) -> Result<(), SpoolError> {
+    pub fn write(&mut self, piece: &[u8]) -> Result<(), SpoolError> {
         let spooled = &mut self.spooled;
         let looked_at = self.looked_at;
         if looked_at.is_none_or(|at| spooled.bytes - at >= LOOK_EVERY_BYTES) {
@@ -272,22 +272,22 @@ impl SpoolWriter {
         self.file.write_all(piece).map_err(io_at("write"))
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.spooled.bytes
     }
 
-    pub(crate) fn path(&self) -> &DiskPath {
+    pub fn path(&self) -> &DiskPath {
         &self.spooled.path
     }
 
-    pub(crate) fn finish(self) -> Arc<SpoolFile> {
+    pub fn finish(self) -> Arc<SpoolFile> {
         Arc::new(self.spooled)
     }
 }
 
 /// A finished file. Dropping it deletes the file.
 #[derive(Debug)]
-pub(crate) struct SpoolFile {
+pub struct SpoolFile {
     path: DiskPath,
     bytes: u64,
     counted: Counted,
@@ -316,16 +316,16 @@ impl Counted {
 }
 
 impl SpoolFile {
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(crate) fn path(&self) -> &DiskPath {
+    pub fn path(&self) -> &DiskPath {
         &self.path
     }
 
     /// Returns a response with the file, which counts against the limits until the download ends.
-    pub(crate) async fn sent(self: Arc<Self>) -> Result<Response, Failure> {
+    pub async fn sent(self: Arc<Self>) -> Result<Response, Failure> {
         let opened = open(&self.path).await.map_err(|error| {
             Failure::internal(format!("this node cannot read the file: {error}"))
         })?;
@@ -363,13 +363,13 @@ impl Drop for SpoolFile {
 }
 
 /// Opens a file on a thread that may block.
-pub(crate) async fn open(path: &DiskPath) -> io::Result<DiskFile> {
+pub async fn open(path: &DiskPath) -> io::Result<DiskFile> {
     let path = path.clone();
     spawn_blocking(move || path.open()).await?
 }
 
 /// Reads exactly `length` bytes on a thread that may block.
-pub(crate) async fn read(file: &DiskFile, offset: u64, length: u64) -> io::Result<Vec<u8>> {
+pub async fn read(file: &DiskFile, offset: u64, length: u64) -> io::Result<Vec<u8>> {
     let file = file.clone();
     let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
     spawn_blocking(move || file.read_exact_at(&mut bytes, offset).map(|()| bytes)).await?

@@ -21,7 +21,7 @@ const SUMMED_BYTES_MIN: u64 = 1 << 20;
 
 /// A day in UTC.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, derive_more::Display)]
-pub(super) struct Day(Date);
+pub struct Day(Date);
 
 impl Day {
     pub(super) fn of(unix_ms: u64) -> Self {
@@ -35,7 +35,7 @@ impl Day {
         )
     }
 
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         text.parse()
             .ok()
             .map(Self)

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
 use serde_json::json;
+use tidemark_test_gateway::double::Reply;
 
-use crate::double::Reply;
-use crate::server::Server;
+use crate::Server;
 
 const SELECT: &str = r#"{"sql":"select 'ü'"}"#;
 

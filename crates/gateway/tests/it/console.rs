@@ -1,6 +1,8 @@
 //! The console's files, and the map that it and clients draw the cluster from.
 
-use crate::server::{DATABASES, Server, nobody};
+use tidemark_test_gateway::server::{DATABASES, nobody};
+
+use crate::Server;
 
 const MAP: &str = "/tidemark/v1/cluster";
 

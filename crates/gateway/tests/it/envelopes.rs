@@ -2,9 +2,10 @@
 
 use reqwest::Method;
 use tidemark_gateway::GatewayConfig;
+use tidemark_test_gateway::double::KNOWN;
+use tidemark_test_gateway::server::DATABASES;
 
-use crate::double::KNOWN;
-use crate::server::{DATABASES, Server};
+use crate::Server;
 
 const SELECT: &str = r#"{"sql":"select 1"}"#;
 

@@ -10,11 +10,12 @@ use reqwest::Method;
 use serde_json::json;
 use tidemark_protocol::crc::{MessageCrc, body_crc};
 use tidemark_protocol::{Failure, FailureKind, OnMiss, ReadContract, RequestId};
+use tidemark_test_gateway::double::{KNOWN, Reply, bookmark};
+use tidemark_test_gateway::server::{DATABASES, nobody, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::double::{KNOWN, Reply, bookmark};
-use crate::server::{DATABASES, Server, nobody, until};
+use crate::Server;
 
 const INSERT: &str = r#"{"sql":"insert into t values (?)","params":["ü"]}"#;
 
@@ -213,7 +214,7 @@ async fn request_is_passed_on_once_only() {
     let primary = Server::leading().await;
     let replica = Server::replica_of(&primary.base).await;
     replica.node.script([Reply::Forward]);
-    let from = crate::server::TestRequest::passed_on;
+    let from = tidemark_test_gateway::server::TestRequest::passed_on;
     from(replica.query(INSERT))
         .await
         .failure(503, 7905, "unavailable");

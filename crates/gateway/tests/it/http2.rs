@@ -14,6 +14,9 @@ use tidemark_gateway::ServeConfig;
 use tidemark_net::{Certificate, PlainHttp, TlsListener, Trust};
 use tidemark_protocol::changes::Since;
 use tidemark_protocol::node::Role;
+use tidemark_test_gateway::changes::{CHANGES, Script, flood};
+use tidemark_test_gateway::double::{Double, Reply};
+use tidemark_test_gateway::server::{DATABASES, Serving, WAIT_MAX, in_time, until};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
@@ -21,9 +24,7 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::double::{Double, Reply};
-use crate::server::{DATABASES, Server, Serving, WAIT_MAX, in_time, until};
-use crate::streams::{CHANGES, Script, flood};
+use crate::Server;
 
 const SHORT: Duration = Duration::from_millis(50);
 

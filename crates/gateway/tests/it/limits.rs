@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use tidemark_protocol::d1::QueryBounds;
+use tidemark_test_gateway::double::Reply;
+use tidemark_test_gateway::server::{in_time, until};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use crate::double::Reply;
-use crate::server::{Server, in_time, until};
+use crate::Server;
 
 const SELECT: &str = r#"{"sql":"select 1"}"#;
 const OVERLOADED: &str = "D1 DB is overloaded. Too many requests queued.";

@@ -3,27 +3,30 @@
 #![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
-mod binding;
 mod compression;
 mod console;
-mod databases;
-mod double;
-mod dump;
+mod described_failures;
 mod envelopes;
 mod forwarding;
-mod hrana;
 mod http2;
 mod limits;
-mod live;
 mod openapi;
-mod operations;
 mod origins;
-mod queries;
 mod rights;
-mod server;
 mod serving;
-mod sockets;
-mod streams;
 mod tokens;
-mod tools;
-mod transfer;
+
+use tidemark_gateway::StartApi;
+use tidemark_test_gateway::server::{self, Apis};
+
+type Server = server::Server<AllApis>;
+
+pub(crate) struct AllApis;
+
+impl Apis for AllApis {
+    const START: &[StartApi] = &[
+        tidemark_d1::start,
+        tidemark_hrana::start,
+        tidemark_live::start,
+    ];
+}

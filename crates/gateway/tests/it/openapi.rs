@@ -6,7 +6,7 @@ use serde_json::Value;
 use tidemark_gateway::{DESCRIPTION, routes};
 use tidemark_protocol::cell::{CELL_PATH, JOIN_PATH, REMOVE_PATH, TRANSFER_PATH};
 
-use crate::server::Server;
+use crate::Server;
 
 fn description() -> Value {
     serde_json::from_str(DESCRIPTION).unwrap()
@@ -27,8 +27,15 @@ fn described(description: &Value) -> BTreeSet<(String, String)> {
 
 #[test]
 fn every_route_is_described_and_nothing_else() {
-    let mut routed: BTreeSet<_> = routes()
+    let all = [
+        routes(),
+        tidemark_d1::routes(),
+        tidemark_hrana::routes(),
+        tidemark_live::routes(),
+    ];
+    let mut routed: BTreeSet<_> = all
         .into_iter()
+        .flatten()
         .map(|(method, path)| (method.to_string(), path.to_owned()))
         .collect();
     // A voter's own: the tests of whole clusters ask for them.

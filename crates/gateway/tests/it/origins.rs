@@ -3,7 +3,7 @@
 use reqwest::Method;
 use tidemark_gateway::Origin;
 
-use crate::server::Server;
+use crate::Server;
 
 const PIPELINE: &str = "/db/shop/v2/pipeline";
 const ALLOWED: &str = "access-control-allow-origin";

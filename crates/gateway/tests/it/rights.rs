@@ -6,9 +6,10 @@ use reqwest::Method;
 use serde_json::Value;
 use tidemark_gateway::{Claims, DESCRIPTION, GatewayConfig, QueryClaim, SigningKey, TokenKeys};
 use tidemark_protocol::{Right, Rights};
+use tidemark_test_gateway::double::{KNOWN, bookmark};
+use tidemark_test_gateway::server::TestRequest;
 
-use crate::double::{KNOWN, bookmark};
-use crate::server::{Server, TestRequest};
+use crate::Server;
 
 /// What a request has to bring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

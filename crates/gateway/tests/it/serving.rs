@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use tidemark_gateway::ServeConfig;
 use tidemark_protocol::node::Role;
+use tidemark_test_gateway::double::{Double, Reply};
+use tidemark_test_gateway::server::{WAIT_MAX, in_time, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::double::{Double, Reply};
-use crate::server::{Server, WAIT_MAX, in_time, until};
+use crate::Server;
 
 const HEALTH: &str = "GET /health HTTP/1.1\r\nhost: x\r\n\r\n";
 

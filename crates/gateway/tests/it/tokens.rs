@@ -6,8 +6,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use tidemark_gateway::{GatewayConfig, TokenKeys};
+use tidemark_test_gateway::server::TestRequest;
 
-use crate::server::{Server, TestRequest};
+use crate::Server;
 
 fn key() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap()

@@ -87,7 +87,7 @@ impl Archive {
         };
         let is_small = open.database().file_size() <= SMALL_BYTES_MAX;
         let images = &self.environment.budget.history_images;
-        let permit = match images.try_reserve(Holder::BACKGROUND.of(database), 1) {
+        let permit = match images.try_reserve(Holder::of(database), 1) {
             None if !is_small => return Err(HistoryError::Busy),
             permit => permit.filter(|_| !is_small),
         };

@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tidemark_host::TempDir;
 use tidemark_protocol::LocalId;
 
@@ -28,39 +29,41 @@ pub(crate) struct Erased {
 impl Archive {
     /// Removes the histories of `erased`, which are all erased databases up to the erasure of this number. The log must no longer
     /// have their transactions. After a failure, call it again.
-    pub async fn erase(
-        &self,
-        databases: &dyn Databases,
+    pub fn erase<'a>(
+        &'a self,
+        databases: &'a dyn Databases,
         number: u64,
         erased: HashSet<LocalId>,
-    ) -> Result<(), HistoryError> {
-        if !self.pins.are_known().await {
-            return Err(HistoryError::Busy);
-        }
-        let _alone = self.removing.lock().await;
-        let mut found = self.histories().await?;
-        found.retain(|database| erased.contains(database));
-        if !found.is_empty() {
-            self.pin_links().await?;
-        }
-        // A link may lead through several erased histories, so none goes before all links are replaced.
-        for database in &found {
-            if databases.has(*database) || !self.pins.awaited(*database, databases).is_empty() {
+    ) -> BoxFuture<'a, Result<(), HistoryError>> {
+        Box::pin(async move {
+            if !self.pins.are_known().await {
                 return Err(HistoryError::Busy);
             }
-            for link in self.pins.links_to(*database) {
-                if !erased.contains(&link.database) {
-                    self.detach(link).await?;
+            let _alone = self.removing.lock().await;
+            let mut found = self.histories().await?;
+            found.retain(|database| erased.contains(database));
+            if !found.is_empty() {
+                self.pin_links().await?;
+            }
+            // A link may lead through several erased histories, so none goes before all links are replaced.
+            for database in &found {
+                if databases.has(*database) || !self.pins.awaited(*database, databases).is_empty() {
+                    return Err(HistoryError::Busy);
+                }
+                for link in self.pins.links_to(*database) {
+                    if !erased.contains(&link.database) {
+                        self.detach(link).await?;
+                    }
                 }
             }
-        }
-        for database in found {
-            self.remove_history(database).await?;
-        }
-        let mut known = self.erased.lock();
-        known.version += u64::from(number > known.number);
-        (known.number, known.databases) = (number, Arc::new(erased));
-        Ok(())
+            for database in found {
+                self.remove_history(database).await?;
+            }
+            let mut known = self.erased.lock();
+            known.version += u64::from(number > known.number);
+            (known.number, known.databases) = (number, Arc::new(erased));
+            Ok(())
+        })
     }
 
     async fn remove_history(&self, database: LocalId) -> Result<(), HistoryError> {
@@ -132,20 +135,22 @@ impl Archive {
     }
 
     /// Returns what keeps the uploader from removing objects, if anything is known to.
-    pub async fn backup_obstacle(&self) -> Result<Option<&'static str>, HistoryError> {
-        let status = self.upload_status();
-        Ok(if status.stopped.get() != 0 {
-            Some("the store fails or refuses")
-        } else if !self.failed_backups().await?.is_empty() {
-            Some(
-                "a restore test of the backup fails, so objects that other databases share are kept",
-            )
-        } else if status.keeps_erased.get() != 0 {
-            Some(
-                "the store did not remove the objects, as when they are locked; the voter asks again each hour",
-            )
-        } else {
-            None
+    pub fn backup_obstacle(&self) -> BoxFuture<'_, Result<Option<&'static str>, HistoryError>> {
+        Box::pin(async move {
+            let status = self.upload_status();
+            Ok(if status.stopped.get() != 0 {
+                Some("the store fails or refuses")
+            } else if !self.failed_backups().await?.is_empty() {
+                Some(
+                    "a restore test of the backup fails, so objects that other databases share are kept",
+                )
+            } else if status.keeps_erased.get() != 0 {
+                Some(
+                    "the store did not remove the objects, as when they are locked; the voter asks again each hour",
+                )
+            } else {
+                None
+            })
         })
     }
 }

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::future::BoxFuture;
 use tidemark_archive::History;
 use tidemark_protocol::{LocalId, Position, Seq};
 
@@ -37,52 +38,57 @@ impl Archive {
     }
 
     /// Begins the history of a database, unless it already leads to the newest state, `at`.
-    pub async fn ensure_recorded(
-        &self,
-        databases: &dyn Databases,
+    pub fn ensure_recorded<'a>(
+        &'a self,
+        databases: &'a dyn Databases,
         database: LocalId,
         at: Position,
-    ) -> Result<(), HistoryError> {
-        let is_recording = || self.shared.recording.lock().contains(&database);
-        if is_recording() || self.is_recorded(database, at).await? {
-            return Ok(());
-        }
-        let Some(open) = databases.wake(database).await else {
-            return Ok(());
-        };
-        match open.database().position() {
-            Some(at) => self.begin(open, at, at, u64::MAX).await,
-            // This copy is damaged. Another voter has the state.
-            None => Ok(()),
-        }
+    ) -> BoxFuture<'a, Result<(), HistoryError>> {
+        Box::pin(async move {
+            let is_recording = || self.shared.recording.lock().contains(&database);
+            if is_recording() || self.is_recorded(database, at).await? {
+                return Ok(());
+            }
+            let Some(open) = databases.wake(database).await else {
+                return Ok(());
+            };
+            match open.database().position() {
+                Some(at) => self.begin(open, at, at, u64::MAX).await,
+                // This copy is damaged. Another voter has the state.
+                None => Ok(()),
+            }
+        })
     }
 
     /// Makes the history of a database durable up to its last state. Call it before the files go: that breaks off an image.
     /// Returns `false` if the history lacks that state all the same, as it may while it is paused.
-    pub async fn keep_last(
-        &self,
-        databases: &dyn Databases,
+    pub fn keep_last<'a>(
+        &'a self,
+        databases: &'a dyn Databases,
         database: LocalId,
         last: Position,
-    ) -> Result<bool, HistoryError> {
-        if last.seq == Seq::ZERO {
-            return Ok(true);
-        }
-        if self.is_paused() {
-            self.resume().await;
-        }
-        if !self.is_paused() {
-            self.ensure_recorded(databases, database, last).await?;
-        }
-        self.image_written(database).await;
-        self.sync_database(database).await;
-        if !self.is_paused() && self.shared.recording.lock().contains(&database) {
-            return Ok(true);
-        }
-        // Unlike other readers, this one does not wait for the sweep of another database.
-        let directory = self.directory(database);
-        let end = self.on_thread(move || History::open(&directory).map(|it| it.stretches().pop()));
-        Ok((end.await??).is_some_and(|it| it.restorable.is_some() && it.last.reached(&last)))
+    ) -> BoxFuture<'a, Result<bool, HistoryError>> {
+        Box::pin(async move {
+            if last.seq == Seq::ZERO {
+                return Ok(true);
+            }
+            if self.is_paused() {
+                self.resume().await;
+            }
+            if !self.is_paused() {
+                self.ensure_recorded(databases, database, last).await?;
+            }
+            self.image_written(database).await;
+            self.sync_database(database).await;
+            if !self.is_paused() && self.shared.recording.lock().contains(&database) {
+                return Ok(true);
+            }
+            // Unlike other readers, this one does not wait for the sweep of another database.
+            let directory = self.directory(database);
+            let end =
+                self.on_thread(move || History::open(&directory).map(|it| it.stretches().pop()));
+            Ok((end.await??).is_some_and(|it| it.restorable.is_some() && it.last.reached(&last)))
+        })
     }
 
     /// Whether the history on disk leads to this state.

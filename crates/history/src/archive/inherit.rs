@@ -12,10 +12,11 @@ use std::io;
 
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, Ends, History, Merge, MissingTail, Start};
+use tidemark_catalogue::Catalogue;
 use tidemark_engine::{Database, Options, genesis_position};
 use tidemark_host::data_directory::copy_in;
 use tidemark_host::{DiskPath, TempDir};
-use tidemark_protocol::{Catalogue, LocalId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
 
 use super::coverage::{self, Coverage};
 use super::files::{failed, folders, remove_if_present};

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::future::BoxFuture;
 use tidemark_archive::{Appender, ArchiveError, History, Link, Start};
 use tidemark_protocol::{LocalId, PAGE_SIZE};
 
@@ -17,46 +18,48 @@ use super::{Archive, HistoryError, PAGES, disk_space};
 impl Archive {
     /// Begins the history of a branch that was made at `clock_ms`, durably. Does nothing if it has begun already, or if the
     /// parent's history lacks the origin or depends on too many others.
-    pub async fn link(&self, link: Link, clock_ms: u64) -> Result<(), HistoryError> {
-        let (database, origin) = (link.database, link.origin);
-        self.pins.request(origin);
-        let is_kept = self.read(origin.database, move |parent| {
-            Ok(parent.page_count(origin.position).ok() == Some(link.pages)
-                && Link::origins(parent.directory())?.len() < Link::ANCESTORS_MAX)
-        });
-        if !is_kept.await? {
-            return Ok(());
-        }
-        let alone = self.beginning.lock().await;
-        let (directory, shared) = (self.directory(database), Arc::clone(&self.shared));
-        let begun = self.on_thread(move || {
-            if directory.exists() {
-                return Ok(None);
+    pub fn link(&self, link: Link, clock_ms: u64) -> BoxFuture<'_, Result<(), HistoryError>> {
+        Box::pin(async move {
+            let (database, origin) = (link.database, link.origin);
+            self.pins.request(origin);
+            let is_kept = self.read(origin.database, move |parent| {
+                Ok(parent.page_count(origin.position).ok() == Some(link.pages)
+                    && Link::origins(parent.directory())?.len() < Link::ANCESTORS_MAX)
+            });
+            if !is_kept.await? {
+                return Ok(());
             }
-            shared.report_synced(&link.write(&directory)?);
-            let base = origin.first();
-            Appender::begin(
-                &directory,
-                Start {
-                    database,
-                    base,
-                    clock_ms,
-                },
-            )
-            .map(Some)
-        });
-        if let Some(end) = begun.await?? {
-            self.pins
-                .links
-                .lock()
-                .insert((origin.database, database), link);
-            self.continue_at(database, end);
-        }
-        drop(alone);
-        // This covers the parent's files too.
-        self.ask(Writer::write_and_sync)
-            .await
-            .map_err(|_| HistoryError::Stopped)
+            let alone = self.beginning.lock().await;
+            let (directory, shared) = (self.directory(database), Arc::clone(&self.shared));
+            let begun = self.on_thread(move || {
+                if directory.exists() {
+                    return Ok(None);
+                }
+                shared.report_synced(&link.write(&directory)?);
+                let base = origin.first();
+                Appender::begin(
+                    &directory,
+                    Start {
+                        database,
+                        base,
+                        clock_ms,
+                    },
+                )
+                .map(Some)
+            });
+            if let Some(end) = begun.await?? {
+                self.pins
+                    .links
+                    .lock()
+                    .insert((origin.database, database), link);
+                self.continue_at(database, end);
+            }
+            drop(alone);
+            // This covers the parent's files too.
+            self.ask(Writer::write_and_sync)
+                .await
+                .map_err(|_| HistoryError::Stopped)
+        })
     }
 
     /// Notes a gap unless the history of a branch has begun. Call it when its first state is committed without pages.

@@ -3,8 +3,9 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tidemark_archive::{ArchiveError, Commit, Found, History};
-use tidemark_host::budget::Holder;
+use tidemark_protocol::clock::ClockStep;
 use tidemark_protocol::node::HistoryQuery;
 use tidemark_protocol::{LocalId, Position, Seq, with_causes};
 
@@ -19,88 +20,110 @@ pub struct Gap {
     pub after: Option<Position>,
 }
 
+/// The result of looking up a database's state by time.
+#[derive(Clone, Copy, Debug)]
+pub enum StateAtTime {
+    Known(Position),
+    Missing(Gap),
+    /// A wrong clock may have recorded a transaction on the wrong side of the requested time.
+    Doubtful,
+}
+
 impl Archive {
     /// Returns the state that was the newest at `time_ms`, or the gap in which that time lies.
     ///
     /// The caller reads [`Archive::since_ms`] first, and then the database's `present` position. A former UUID has none.
+    /// If `clock_steps` is given, the recorded times are checked against these corrections of the cell's time.
     pub async fn position_at(
         &self,
         database: LocalId,
         time_ms: u64,
         since_ms: u64,
         present: Option<Position>,
-    ) -> Result<Result<Position, Gap>, HistoryError> {
+        clock_steps: Option<Vec<ClockStep>>,
+    ) -> Result<StateAtTime, HistoryError> {
+        let clock = Arc::clone(&self.environment.clock);
         let found = self.read(database, move |history| {
-            // Under a former UUID nothing follows the last recorded state.
-            match present.or_else(|| Some(history.stretches().last()?.last)) {
-                Some(newest) => position_at(history, time_ms, since_ms, newest),
-                None => Ok(Err(Gap::default())),
+            if let Some(steps) = &clock_steps
+                && history.is_doubtful_at(time_ms, steps, clock.unix_ms())?
+            {
+                return Ok(StateAtTime::Doubtful);
             }
+            // Under a former UUID nothing follows the last recorded state.
+            let state = match present.or_else(|| Some(history.stretches().last()?.last)) {
+                Some(newest) => position_at(history, time_ms, since_ms, newest)?,
+                None => Err(Gap::default()),
+            };
+            Ok(state.map_or_else(StateAtTime::Missing, StateAtTime::Known))
         });
         found.await
     }
 
     /// Lists the transactions between `from` and `until` that the query asks for, newest first. The caller sets the deadline.
-    pub async fn commits(
+    pub fn commits(
         &self,
         database: LocalId,
         (from, until): (Option<Position>, Option<Position>),
         query: HistoryQuery,
-    ) -> Result<Vec<Commit>, HistoryError> {
-        if from.is_some() && from == until {
-            return Ok(Vec::new());
-        }
-        // The thread stops when this future is dropped.
-        let caller = Arc::new(());
-        let waits = Arc::downgrade(&caller);
-        let listings = &self.environment.budget.history_listings;
-        let permit = listings.reserve(Holder::REQUEST.of(database), 1).await;
-        let listed = self.read(database, move |history| {
-            let _permit = permit;
-            let mut commits = Vec::new();
-            history.walk_back(until, PAGES, |commit| {
-                if from.is_some_and(|from| !commit.base.reached(&from)) {
-                    return ControlFlow::Break(());
-                }
-                // The transaction before it may hold a whole database.
-                let is_first = Some(commit.base) == from;
-                if !query.schema_only || !commit.schema.is_empty() {
-                    commits.push(commit);
-                }
-                match !is_first && commits.len() < query.limit && waits.strong_count() > 0 {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
-                }
-            })?;
-            Ok(commits)
-        });
-        listed.await
+    ) -> BoxFuture<'_, Result<Vec<Commit>, HistoryError>> {
+        Box::pin(async move {
+            if from.is_some() && from == until {
+                return Ok(Vec::new());
+            }
+            // The thread stops when this future is dropped.
+            let caller = Arc::new(());
+            let waits = Arc::downgrade(&caller);
+            let listings = &self.environment.budget.history_listings;
+            let permit = listings.reserve(1).await;
+            let listed = self.read(database, move |history| {
+                let _permit = permit;
+                let mut commits = Vec::new();
+                history.walk_back(until, PAGES, |commit| {
+                    if from.is_some_and(|from| !commit.base.reached(&from)) {
+                        return ControlFlow::Break(());
+                    }
+                    // The transaction before it may hold a whole database.
+                    let is_first = Some(commit.base) == from;
+                    if !query.schema_only || !commit.schema.is_empty() {
+                        commits.push(commit);
+                    }
+                    match !is_first && commits.len() < query.limit && waits.strong_count() > 0 {
+                        true => ControlFlow::Continue(()),
+                        false => ControlFlow::Break(()),
+                    }
+                })?;
+                Ok(commits)
+            });
+            listed.await
+        })
     }
 
     /// Whether a database went through `state`. `None` means that the history cannot tell. The caller sets the deadline.
     ///
     /// With `end`, only the transactions that led to that position count: it is where a restore ended the epoch of `state`.
-    pub async fn went_through(
+    pub fn went_through(
         &self,
         database: LocalId,
         state: Position,
         end: Option<Position>,
-    ) -> Option<bool> {
-        let Some(end) = end else {
-            let found = self.read(database, move |history| Ok(history.contains(state)));
-            return found.await.ok()?;
-        };
-        let lookups = &self.environment.budget.history_lookups;
-        let permit = lookups.reserve(Holder::REQUEST.of(database), 1).await;
-        let found = self.read(database, move |history| {
-            // The thread continues if the caller gives up, so it holds the permit.
-            let _permit = permit;
-            history.went_through(state, end)
-        });
-        found.await.unwrap_or_else(|error| {
-            let error = with_causes(&error);
-            tracing::warn!(%database, error, "cannot look up a state from before a restore");
-            None
+    ) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(async move {
+            let Some(end) = end else {
+                let found = self.read(database, move |history| Ok(history.contains(state)));
+                return found.await.ok()?;
+            };
+            let lookups = &self.environment.budget.history_lookups;
+            let permit = lookups.reserve(1).await;
+            let found = self.read(database, move |history| {
+                // The thread continues if the caller gives up, so it holds the permit.
+                let _permit = permit;
+                history.went_through(state, end)
+            });
+            found.await.unwrap_or_else(|error| {
+                let error = with_causes(&error);
+                tracing::warn!(%database, error, "cannot look up a state from before a restore");
+                None
+            })
         })
     }
 }

@@ -69,7 +69,7 @@ pub(crate) use self::erasure::Erased;
 pub use self::error::HistoryError;
 pub(crate) use self::files::remove_if_present;
 pub use self::inherit::{RestoredCell, inherit_history};
-pub use self::lookup::Gap;
+pub use self::lookup::{Gap, StateAtTime};
 use self::past_states::PastStates;
 pub use self::past_states::{PastPages, PastState, REMOTE_PAGES_MAX, RemoteState};
 pub use self::peer::Peer;
@@ -268,7 +268,7 @@ impl Archive {
         let pool = &self.shared.queued;
         let is_full = pool.used() > 0 && pool.used() + bytes > pool.size();
         let is_skipped = is_full && !Box::pin(self.make_room()).await;
-        let memory = pool.reserve_anyway(Holder::COMMIT.of(transaction.header().database), bytes);
+        let memory = pool.reserve_anyway(Holder::of(transaction.header().database), bytes);
         let posted = self.writer.post(move |writer| match is_skipped {
             true => {
                 drop(memory);
@@ -482,22 +482,24 @@ impl Archive {
     }
 
     /// Resumes recording, if the disk has space.
-    pub async fn resume(&self) {
-        let root = self.root.clone();
-        let room = self.on_thread(move || disk_space::check(&root, 0)).await;
-        if !self.is_paused() || self.writer.is_poisoned() || !matches!(room, Ok(Ok(()))) {
-            return;
-        }
-        let now_ms = self.now_ms();
-        // No transaction was recorded during the pause.
-        if self
-            .ask(move |writer| writer.interrupt_all(now_ms))
-            .await
-            .is_ok()
-        {
-            tracing::info!("transactions are kept in the history again");
-            self.shared.pause(false);
-        }
+    pub fn resume(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let root = self.root.clone();
+            let room = self.on_thread(move || disk_space::check(&root, 0)).await;
+            if !self.is_paused() || self.writer.is_poisoned() || !matches!(room, Ok(Ok(()))) {
+                return;
+            }
+            let now_ms = self.now_ms();
+            // No transaction was recorded during the pause.
+            if self
+                .ask(move |writer| writer.interrupt_all(now_ms))
+                .await
+                .is_ok()
+            {
+                tracing::info!("transactions are kept in the history again");
+                self.shared.pause(false);
+            }
+        })
     }
 }
 

@@ -12,10 +12,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, State};
 use tidemark_engine::{Database, Opened, Options, Owner, Prepared};
-use tidemark_host::budget::{Holder, Permit};
+use tidemark_host::budget::Permit;
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{LocalId, Position};
 use tokio::time::Instant;
@@ -97,18 +98,20 @@ impl Wanted {
 impl Archive {
     /// Returns the pages of a past state. `present` is the database as it is now, which the caller keeps open. Without it,
     /// the state is rebuilt whole.
-    pub async fn past_pages(
+    pub fn past_pages(
         &self,
         database: LocalId,
         position: Position,
         present: Option<Arc<Database>>,
-    ) -> Result<PastPages, HistoryError> {
-        let wanted = Wanted::new(database, position, present);
-        let permit = self.fetch_permit(database).await;
-        match self.near_pages(wanted, permit).await {
-            Some(pages) => Ok(pages),
-            None => Ok(self.build_state(database, position).await?.into()),
-        }
+    ) -> BoxFuture<'_, Result<PastPages, HistoryError>> {
+        Box::pin(async move {
+            let wanted = Wanted::new(database, position, present);
+            let permit = self.fetch_permit(database).await;
+            match self.near_pages(wanted, permit).await {
+                Some(pages) => Ok(pages),
+                None => Ok(self.build_state(database, position).await?.into()),
+            }
+        })
     }
 
     /// Makes released pages readable again, and fetches those that `present` has overwritten meanwhile. Returns false if
@@ -121,56 +124,61 @@ impl Archive {
 
     /// Opens the state of [`Archive::past_pages`] for reading. Work that has begun continues if the caller gives up, so a
     /// query that took too long finds the state the next time.
-    pub async fn past_state(
+    pub fn past_state(
         self: &Arc<Self>,
         database: LocalId,
         position: Position,
         present: Option<Arc<Database>>,
         options: Options,
-    ) -> Result<PastState, HistoryError> {
-        let wanted = Wanted::new(database, position, present);
-        if let Some(state) = self.cached_state(&wanted).await {
-            return Ok(state);
-        }
-        // Each task takes its permit first, which bounds those that no caller waits for.
-        let permit = self.fetch_permit(database).await;
-        if wanted.present.strong_count() == 0 || self.cached(&wanted).is_some() {
-            drop(permit);
+    ) -> BoxFuture<'_, Result<PastState, HistoryError>> {
+        Box::pin(async move {
+            let wanted = Wanted::new(database, position, present);
             if let Some(state) = self.cached_state(&wanted).await {
                 return Ok(state);
             }
-        } else {
-            let (archive, wanted, options) = (Arc::clone(self), wanted.clone(), options.clone());
-            let near = tokio::spawn(async move {
-                let pages = archive.near_pages(wanted, permit).await?;
-                Some(archive.open_past_state(database, pages, options).await)
-            });
-            if let Some(state) = near.await.map_err(|_| HistoryError::Stopped)? {
-                return state;
+            // Each task takes its permit first, which bounds those that no caller waits for.
+            let permit = self.fetch_permit(database).await;
+            if wanted.present.strong_count() == 0 || self.cached(&wanted).is_some() {
+                drop(permit);
+                if let Some(state) = self.cached_state(&wanted).await {
+                    return Ok(state);
+                }
+            } else {
+                let (archive, wanted, options) =
+                    (Arc::clone(self), wanted.clone(), options.clone());
+                let near = tokio::spawn(async move {
+                    let pages = archive.near_pages(wanted, permit).await?;
+                    Some(archive.open_past_state(database, pages, options).await)
+                });
+                if let Some(state) = near.await.map_err(|_| HistoryError::Stopped)? {
+                    return state;
+                }
             }
-        }
-        let permit = self.rebuild_permit().await;
-        // The last holder of the permit may have rebuilt the same state.
-        if let Some(state) = self.cached_state(&wanted).await {
-            return Ok(state);
-        }
-        let archive = Arc::clone(self);
-        let rebuilding = tokio::spawn(async move {
-            let _permit = permit;
-            let pages = archive.rebuild(database, position, ()).await?.into();
-            archive.open_past_state(database, pages, options).await
-        });
-        rebuilding.await.map_err(|_| HistoryError::Stopped)?
+            let permit = self.rebuild_permit().await;
+            // The last holder of the permit may have rebuilt the same state.
+            if let Some(state) = self.cached_state(&wanted).await {
+                return Ok(state);
+            }
+            let archive = Arc::clone(self);
+            let rebuilding = tokio::spawn(async move {
+                let _permit = permit;
+                let pages = archive.rebuild(database, position, ()).await?.into();
+                archive.open_past_state(database, pages, options).await
+            });
+            rebuilding.await.map_err(|_| HistoryError::Stopped)?
+        })
     }
 
     /// Rebuilds a past state in a file that has no name, and checks its checksum.
-    pub async fn build_state(
+    pub fn build_state(
         &self,
         database: LocalId,
         position: Position,
-    ) -> Result<State, HistoryError> {
-        let permit = self.rebuild_permit().await;
-        self.rebuild(database, position, permit).await
+    ) -> BoxFuture<'_, Result<State, HistoryError>> {
+        Box::pin(async move {
+            let permit = self.rebuild_permit().await;
+            self.rebuild(database, position, permit).await
+        })
     }
 
     /// Counts the pages that were read for past states, of all databases: a caller that waits for its turn does not stand
@@ -254,7 +262,7 @@ impl Archive {
         // Wait without the permit, which other callers need.
         self.image_written(database).await;
         let fetches = &self.environment.budget.history_fetches;
-        fetches.reserve(Holder::REQUEST.of(database), 1).await
+        fetches.reserve(1).await
     }
 
     async fn fetch_pages<T: Send + 'static>(

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tidemark_net::{PeerClient, PeerHttpError, PeerRequest};
 use tidemark_protocol::headers::FAILURE;
 use tidemark_protocol::{Failure, FailureKind, Incarnation, LocalId, NodeId};
@@ -81,24 +82,32 @@ impl Peer {
     }
 
     /// Posts to any route of the member. The failure has the member's kind if it names one, and is retryable otherwise.
-    pub async fn post(&self, path: &str, body: Bytes, within: Duration) -> Result<Bytes, Failure> {
-        let failed = |kind, text: &str| Failure::new(kind, format!("voter {}: {text}", self.node));
-        let request = self.request(Method::POST, path, body);
-        let answer = request.exchange(within, ANSWER_BYTES_MAX).await;
-        let answer =
-            answer.map_err(|error| failed(FailureKind::Unavailable, &error.to_string()))?;
-        let kind = answer.headers().get(FAILURE);
-        let kind = kind.and_then(|kind| FailureKind::from_name(kind.to_str().ok()?));
-        match answer.status() {
-            StatusCode::OK => Ok(answer.into_body()),
-            StatusCode::NOT_FOUND => {
-                Err(failed(FailureKind::Unavailable, "its version is too old"))
+    pub fn post<'a>(
+        &'a self,
+        path: &'a str,
+        body: Bytes,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(async move {
+            let failed =
+                |kind, text: &str| Failure::new(kind, format!("voter {}: {text}", self.node));
+            let request = self.request(Method::POST, path, body);
+            let answer = request.exchange(within, ANSWER_BYTES_MAX).await;
+            let answer =
+                answer.map_err(|error| failed(FailureKind::Unavailable, &error.to_string()))?;
+            let kind = answer.headers().get(FAILURE);
+            let kind = kind.and_then(|kind| FailureKind::from_name(kind.to_str().ok()?));
+            match answer.status() {
+                StatusCode::OK => Ok(answer.into_body()),
+                StatusCode::NOT_FOUND => {
+                    Err(failed(FailureKind::Unavailable, "its version is too old"))
+                }
+                _ => {
+                    let text = String::from_utf8_lossy(answer.body());
+                    Err(failed(kind.unwrap_or(FailureKind::Unavailable), &text))
+                }
             }
-            _ => {
-                let text = String::from_utf8_lossy(answer.body());
-                Err(failed(kind.unwrap_or(FailureKind::Unavailable), &text))
-            }
-        }
+        })
     }
 
     fn request(&self, method: Method, path: &str, body: Bytes) -> PeerRequest {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidemark_archive::History;
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{LocalId, Position};
@@ -68,41 +69,47 @@ impl Archive {
     }
 
     /// Removes what is older than `kept_for` from all histories, one after the other.
-    pub async fn sweep_older(&self, databases: &dyn Databases, kept_for: Duration) {
-        let kept_ms = u64::try_from(kept_for.as_millis()).unwrap_or(u64::MAX);
-        if !self.pins.are_known().await {
-            return;
-        }
-        let _alone = self.removing.lock().await;
-        let folders = match self.pin_links().await {
-            Ok(folders) => folders,
-            Err(HistoryError::Stopped) => return,
-            Err(error) => return tracing::warn!(%error, "cannot look through the history"),
-        };
-        for database in folders {
-            let is_listed = databases.has(database);
-            if !is_listed {
-                // A writer that panicked has logged that.
-                let _ = self.ask(move |writer| writer.close(database)).await;
+    pub fn sweep_older<'a>(
+        &'a self,
+        databases: &'a dyn Databases,
+        kept_for: Duration,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let kept_ms = u64::try_from(kept_for.as_millis()).unwrap_or(u64::MAX);
+            if !self.pins.are_known().await {
+                return;
             }
-            let is_cancelled = !is_listed && databases.is_cancelled_copy(database).await;
-            let now_ms = self.now_ms();
-            let horizon_ms = match is_cancelled {
-                true => now_ms,
-                false => self.expiry_ms().saturating_sub(kept_ms),
+            let _alone = self.removing.lock().await;
+            let folders = match self.pin_links().await {
+                Ok(folders) => folders,
+                Err(HistoryError::Stopped) => return,
+                Err(error) => return tracing::warn!(%error, "cannot look through the history"),
             };
-            let swept = self
-                .sweep_one(
-                    databases,
-                    database,
-                    is_listed,
-                    Moment { now_ms, horizon_ms },
-                )
-                .await;
-            if let Err(error) = swept {
-                tracing::warn!(%database, %error, "old history of a database remains");
+            for database in folders {
+                let is_listed = databases.has(database);
+                if !is_listed {
+                    // A writer that panicked has logged that.
+                    let _ = self.ask(move |writer| writer.close(database)).await;
+                }
+                let is_cancelled = !is_listed && databases.is_cancelled_copy(database).await;
+                let now_ms = self.now_ms();
+                let horizon_ms = match is_cancelled {
+                    true => now_ms,
+                    false => self.expiry_ms().saturating_sub(kept_ms),
+                };
+                let swept = self
+                    .sweep_one(
+                        databases,
+                        database,
+                        is_listed,
+                        Moment { now_ms, horizon_ms },
+                    )
+                    .await;
+                if let Err(error) = swept {
+                    tracing::warn!(%database, %error, "old history of a database remains");
+                }
             }
-        }
+        })
     }
 
     async fn sweep_one(

@@ -41,7 +41,7 @@ async fn transaction_waits_for_room_in_the_queue_unless_the_writer_hangs() {
     let (archive, orders) = (&voter.archive, voter.create(None).await);
     voter.write(&orders, TABLE).await;
     let queue = &archive.shared.queued;
-    let _full = queue.reserve_anyway(Holder::COMMIT, queue.size());
+    let _full = queue.reserve_anyway(Holder::NODE, queue.size());
     let last_kept = async || {
         let kept = archive.read(orders.id(), |history| Ok(history.stretches()));
         kept.await.unwrap()[0].last

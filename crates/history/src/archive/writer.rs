@@ -78,7 +78,7 @@ impl Writer {
         let tail = Tail {
             end,
             waiting: Vec::new(),
-            memory: Reservation::empty(self.shared.queued.clone(), Holder::COMMIT.of(database)),
+            memory: Reservation::empty(self.shared.queued.clone(), Holder::of(database)),
         };
         if let Some(old) = self.tails.insert(database, tail) {
             // The image of the old tail failed, so its transactions build on nothing.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -222,11 +222,13 @@ impl BackupStore {
     /// 1. If other nodes wrote here with keys, it must have one of them. It need not have all, because keys are changed on
     ///    one node after the other.
     /// 2. The store must not overwrite objects. The check creates an object twice, under a new name.
-    pub async fn check(&self, unique: [u8; 16]) -> Result<(), BackupError> {
-        for store in self.all() {
-            store.check_here(unique).await?;
-        }
-        Ok(())
+    pub fn check(&self, unique: [u8; 16]) -> BoxFuture<'_, Result<(), BackupError>> {
+        Box::pin(async move {
+            for store in self.all() {
+                store.check_here(unique).await?;
+            }
+            Ok(())
+        })
     }
 
     async fn check_here(&self, unique: [u8; 16]) -> Result<(), BackupError> {

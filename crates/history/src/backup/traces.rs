@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use futures_util::future::BoxFuture;
 use tidemark_protocol::LocalId;
 
 use super::object_names::{database_of, is_batch, part_of, split_jurisdiction};
@@ -13,25 +14,28 @@ use super::{BackupError, BackupStore};
 
 impl BackupStore {
     /// Returns the names of the backups here that have files of these databases, or batches from the time in which they existed.
-    pub async fn backups_with(
-        &self,
-        databases: &[LocalId],
+    pub fn backups_with<'a>(
+        &'a self,
+        databases: &'a [LocalId],
         existed_ms: RangeInclusive<u64>,
-    ) -> Result<BTreeSet<String>, BackupError> {
-        let mut found = BTreeSet::new();
-        for (name, object) in self.list().await? {
-            let Some((backup, name)) = split_jurisdiction(&name).1.split_once('/') else {
-                continue;
-            };
-            let written_ms = u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0);
-            let database = part_of(name).and_then(|(file, _)| database_of(file));
-            if database.is_some_and(|it| databases.contains(&it))
-                || (is_batch(name) && existed_ms.contains(&written_ms))
-            {
-                found.insert(backup.to_owned());
+    ) -> BoxFuture<'a, Result<BTreeSet<String>, BackupError>> {
+        Box::pin(async move {
+            let mut found = BTreeSet::new();
+            for (name, object) in self.list().await? {
+                let Some((backup, name)) = split_jurisdiction(&name).1.split_once('/') else {
+                    continue;
+                };
+                let written_ms =
+                    u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0);
+                let database = part_of(name).and_then(|(file, _)| database_of(file));
+                if database.is_some_and(|it| databases.contains(&it))
+                    || (is_batch(name) && existed_ms.contains(&written_ms))
+                {
+                    found.insert(backup.to_owned());
+                }
             }
-        }
-        Ok(found)
+            Ok(found)
+        })
     }
 
     /// Returns the URL of the store.

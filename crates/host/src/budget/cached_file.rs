@@ -96,7 +96,7 @@ impl CachedFile {
         let handle = match slot.open.upgrade() {
             Some(handle) => handle,
             None => {
-                let _counted = handles.databases.reserve_anyway(Holder::COMMIT, 1);
+                let _counted = handles.databases.reserve_anyway(Holder::NODE, 1);
                 let file = self.path.open_with(mode)?;
                 if slot.is_locked {
                     lock(&file)?;

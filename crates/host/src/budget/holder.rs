@@ -4,24 +4,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use tidemark_protocol::LocalId;
 
-/// The kind of work that needs a resource.
+/// The database that a fair pool charges for a reservation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Class {
-    /// The log, and applying or shipping what it has committed.
-    Commit,
-    /// A client waits for it.
-    Request,
-    /// The node does it by itself, and it may take long.
-    Background,
-}
-
-/// The database and the class of a reservation.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Holder {
-    /// This is `None` for work that serves several databases.
-    pub(super) database: Option<Database>,
-    pub class: Class,
-}
+pub struct Holder(pub(super) Option<Database>);
 
 /// How the users of a pool know a database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -32,27 +17,17 @@ pub(super) enum Database {
 }
 
 impl Holder {
-    pub const COMMIT: Self = Self::new(Class::Commit);
-    pub const REQUEST: Self = Self::new(Class::Request);
-    pub const BACKGROUND: Self = Self::new(Class::Background);
-
-    const fn new(class: Class) -> Self {
-        let database = None;
-        Self { database, class }
-    }
+    /// Charges no database.
+    pub const NODE: Self = Self(None);
 
     /// Names the database.
-    #[must_use]
-    pub fn of(self, database: LocalId) -> Self {
-        let database = Some(Database::Local(database));
-        Self { database, ..self }
+    pub fn of(database: LocalId) -> Self {
+        Self(Some(Database::Local(database)))
     }
 
     /// Names the database of a request that has not looked it up yet.
-    #[must_use]
-    pub fn named(self, name_or_id: &str) -> Self {
+    pub fn named(name_or_id: &str) -> Self {
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(name_or_id);
-        let database = Some(Database::Named(hash));
-        Self { database, ..self }
+        Self(Some(Database::Named(hash)))
     }
 }

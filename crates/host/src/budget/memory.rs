@@ -1,8 +1,8 @@
-//! Keeps the sum of all pools within the node's memory.
+//! Measures the memory of the process for admission control.
 //!
 //! Each pool is large enough for the largest request, so together they are larger than the memory. And much is in no pool: what
 //! the allocator keeps, stacks, the buffers of libraries. So a reservation that reaches a further mebibyte is also compared with
-//! what the process really has. Smaller ones never are. Large ones may fill four fifths of the memory, and medium ones nine tenths.
+//! what the process really has. Smaller ones never are.
 //!
 //! The kernel counts memory only once it is touched. A burst may reserve much before that. So the process counts as having at
 //! least what it had before the burst, plus what the burst has reserved.
@@ -12,13 +12,12 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use super::admission::{Demand, Verdict, decide};
 use super::open_databases::Shortage;
 use super::pool::WeakPool;
 
 /// Requests that have reserved less than this together are no burst.
 const QUIET_BYTES_MAX: usize = 8 << 20;
-/// A larger reservation is a large one. A statement that fills its page cache stays below this.
-const MEDIUM_BYTES_MAX: usize = 6 << 20;
 
 /// The allocator belongs to the process, and not to a node.
 static RELEASE: OnceLock<Mutex<fn()>> = OnceLock::new();
@@ -35,7 +34,7 @@ fn release() {
 
 #[derive(Debug)]
 pub(super) struct Memory {
-    limit: usize,
+    pub(super) limit: usize,
     resident: fn() -> Option<u64>,
     /// The pools of what requests are about to allocate.
     of_requests: Vec<WeakPool>,
@@ -69,19 +68,11 @@ impl Memory {
     /// If not, idle databases begin to close.
     #[cold]
     pub(super) fn has_room_for(&self, held: usize, more: usize, copies: usize) -> bool {
-        let (kept, wanted) = match held.saturating_add(more) > MEDIUM_BYTES_MAX {
-            true => (self.limit / 5, more.saturating_add(copies)),
-            false => (self.limit / 10, more),
-        };
-        let fits = self.leaves(kept.saturating_add(wanted));
+        let fits = self.admits(Demand::Reservation { held, more, copies });
         if !fits {
             self.shortage.of_memory();
         }
         fits
-    }
-
-    pub(super) fn limit(&self) -> usize {
-        self.limit
     }
 
     /// Notes memory that is taken without a reservation. After each 128th of the limit, it measures the process. If memory is short
@@ -99,19 +90,21 @@ impl Memory {
         }
     }
 
-    /// Returns the bytes that were free at the last measurement.
-    pub(super) fn free(&self) -> usize {
-        self.limit.saturating_sub(self.measured.load(Relaxed))
+    /// Returns the bytes that were in use at the last measurement.
+    #[inline]
+    pub(super) fn measured(&self) -> usize {
+        self.measured.load(Relaxed)
     }
 
     /// Whether no large reservation would fit.
     pub(super) fn is_short(&self) -> bool {
-        !self.leaves(self.limit / 5)
+        let (held, more, copies) = (usize::MAX, 0, 0);
+        !self.admits(Demand::Reservation { held, more, copies })
     }
 
-    /// Whether so many bytes are free, if need be after the allocator has returned what it keeps.
-    fn leaves(&self, bytes: usize) -> bool {
-        let fits = || self.taken().saturating_add(bytes) <= self.limit;
+    /// Decides by a new measurement. Before a refusal, the allocator returns its freed memory to the system.
+    fn admits(&self, demand: Demand) -> bool {
+        let fits = || decide(demand, self.taken(), self.limit) != Verdict::Refused;
         fits() || {
             release();
             fits()
@@ -143,12 +136,10 @@ mod tests {
     fn pools_share_the_memory_that_the_process_has_left_and_small_requests_pass() {
         let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
         budget.keep_within(500 * MIB, || Some(100 << 20));
-        let _open = (budget.open_database_bytes).reserve_anyway(Holder::REQUEST, 60 * MIB);
+        let _open = (budget.open_database_bytes).reserve_anyway(Holder::NODE, 60 * MIB);
         let closed = || budget.begin_scan().databases.of(1000);
-        let statement = budget
-            .statement_bytes
-            .try_reserve(Holder::REQUEST, 240 * MIB);
-        let answer = |bytes| budget.answer_bytes.try_reserve(Holder::REQUEST, bytes);
+        let statement = budget.statement_bytes.try_reserve(Holder::NODE, 240 * MIB);
+        let answer = |bytes| budget.answer_bytes.try_reserve(Holder::NODE, bytes);
         let first = answer(60 * MIB);
         assert!(statement.is_some() && first.is_some());
         assert_eq!(closed(), 0);
@@ -165,7 +156,7 @@ mod tests {
     fn databases_close_when_memory_is_short_though_no_request_is_large() {
         let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
         budget.keep_within(500 * MIB, || Some(401 << 20));
-        let _open = (budget.open_database_bytes).reserve_anyway(Holder::REQUEST, 60 * MIB);
+        let _open = (budget.open_database_bytes).reserve_anyway(Holder::NODE, 60 * MIB);
         assert_eq!(budget.begin_scan().databases.of(1000), 500);
     }
 
@@ -174,11 +165,7 @@ mod tests {
     fn statements_leave_room_for_the_copies_of_the_others() {
         let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
         budget.keep_within(500 * MIB, || Some(100 << 20));
-        let statement = |_| {
-            budget
-                .statement_bytes
-                .try_reserve(Holder::REQUEST, 60 * MIB)
-        };
+        let statement = |_| budget.statement_bytes.try_reserve(Holder::NODE, 60 * MIB);
         assert_eq!(Vec::from_iter((0..4).filter_map(statement)).len(), 3);
     }
 }

@@ -185,8 +185,8 @@ mod tests {
             ..Sizes::default()
         });
         let state = |bytes| {
-            let _open = (budget.open_database_bytes).reserve_anyway(Holder::REQUEST, bytes);
-            let may_open = budget.try_reserve_to_open(Holder::REQUEST).is_some();
+            let _open = (budget.open_database_bytes).reserve_anyway(Holder::NODE, bytes);
+            let may_open = budget.try_reserve_to_open(Holder::NODE).is_some();
             let closed = budget.begin_scan().databases.of(bytes);
             (closed, may_open, budget.is_short_for_commits())
         };
@@ -202,7 +202,7 @@ mod tests {
             schema_bytes: 1600,
             ..Sizes::default()
         });
-        let _schemas = budget.schema_bytes.reserve_anyway(Holder::REQUEST, 3000);
+        let _schemas = budget.schema_bytes.reserve_anyway(Holder::NODE, 3000);
         let scan = budget.begin_scan();
         assert_eq!((scan.databases, scan.connections), (Excess(0), Excess(500)));
     }
@@ -213,8 +213,8 @@ mod tests {
             file_handles: 256,
             ..Sizes::default()
         });
-        let _clients = (budget.file_handles.connections).reserve_anyway(Holder::REQUEST, 200);
-        let opening = std::iter::from_fn(|| budget.try_reserve_to_open(Holder::REQUEST));
+        let _clients = (budget.file_handles.connections).reserve_anyway(Holder::NODE, 200);
+        let opening = std::iter::from_fn(|| budget.try_reserve_to_open(Holder::NODE));
         assert_eq!(Vec::from_iter(opening).len(), 3);
     }
 }

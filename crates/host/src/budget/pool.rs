@@ -64,7 +64,7 @@ impl Pool {
     }
 
     fn shares(&self, holder: Holder) -> Option<(&Shares, Database)> {
-        self.0.shares.get().zip(holder.database)
+        self.0.shares.get().zip(holder.0)
     }
 
     /// Whether `holder` would get `more` if others had `used`.
@@ -145,10 +145,6 @@ impl<P: Borrow<Pool>> Reservation<P> {
 
     pub fn is_of(&self, pool: &Pool) -> bool {
         Arc::ptr_eq(&self.pool().0, &pool.0)
-    }
-
-    pub fn holder(&self) -> Holder {
-        self.holder
     }
 
     pub fn amount(&self) -> usize {
@@ -267,14 +263,14 @@ mod tests {
     #[test]
     fn refusal_costs_nothing_and_each_part_is_released_once() {
         let pool = Pool::new(100);
-        let mut first = pool.try_reserve(Holder::REQUEST, 80).expect("fits");
-        assert!(pool.try_reserve(Holder::REQUEST, 21).is_none());
+        let mut first = pool.try_reserve(Holder::NODE, 80).expect("fits");
+        assert!(pool.try_reserve(Holder::NODE, 21).is_none());
         assert!(!first.try_grow(usize::MAX));
         assert!(first.try_grow(20));
         let part = first.split(30);
-        assert_eq!((pool.used(), part.holder()), (100, Holder::REQUEST));
+        assert_eq!((pool.used(), part.holder), (100, Holder::NODE));
         drop(first);
-        let beyond = pool.reserve_anyway(Holder::COMMIT, 500);
+        let beyond = pool.reserve_anyway(Holder::NODE, 500);
         assert_eq!(pool.used(), 530);
         drop((part, beyond));
         assert_eq!(pool.used(), 0);

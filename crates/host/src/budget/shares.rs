@@ -51,7 +51,7 @@ mod tests {
     use crate::budget::{Holder, Pool, Reservation};
 
     fn of(number: usize) -> Holder {
-        Holder::REQUEST.named(&number.to_string())
+        Holder::named(&number.to_string())
     }
 
     /// Lets so many databases take 10 each in turn, until all are refused.
@@ -71,7 +71,7 @@ mod tests {
         let pool = Pool::new(8000).fair();
         let _noisy = fill(&pool, 1);
         assert_eq!(pool.used(), 8000);
-        assert!(pool.try_reserve(Holder::REQUEST, 1).is_none());
+        assert!(pool.try_reserve(Holder::NODE, 1).is_none());
         assert!(pool.try_reserve(of(1), 501).is_none());
         let quiet = pool.try_reserve(of(1), 500).expect("it holds nothing");
         assert!(!pool.has_room_for(of(1), 1) && pool.has_room_for(of(2), 250));

@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Holder;
-
 /// A bound that is never exceeded. A clone is the same pool.
 #[derive(Clone, Debug)]
 pub struct WaitingPool {
@@ -15,10 +13,7 @@ pub struct WaitingPool {
 
 /// A part of a [`WaitingPool`], until it is dropped.
 #[derive(Debug)]
-pub struct Permit {
-    part: OwnedSemaphorePermit,
-    holder: Holder,
-}
+pub struct Permit(OwnedSemaphorePermit);
 
 impl WaitingPool {
     pub fn new(size: usize) -> Self {
@@ -37,16 +32,15 @@ impl WaitingPool {
     }
 
     /// Waits for `amount`. Whoever asks for more than the size gets the whole pool.
-    pub async fn reserve(&self, holder: Holder, amount: usize) -> Permit {
+    pub async fn reserve(&self, amount: usize) -> Permit {
         let part = Arc::clone(&self.free).acquire_many_owned(self.part(amount));
-        let part = part.await.expect("a pool is never closed");
-        Permit { part, holder }
+        Permit(part.await.expect("a pool is never closed"))
     }
 
     /// Like [`Self::reserve`], but returns `None` instead of waiting.
-    pub fn try_reserve(&self, holder: Holder, amount: usize) -> Option<Permit> {
+    pub fn try_reserve(&self, amount: usize) -> Option<Permit> {
         let part = Arc::clone(&self.free).try_acquire_many_owned(self.part(amount));
-        part.ok().map(|part| Permit { part, holder })
+        part.ok().map(Permit)
     }
 
     fn part(&self, amount: usize) -> u32 {
@@ -56,11 +50,7 @@ impl WaitingPool {
 
 impl Permit {
     pub fn is_of(&self, pool: &WaitingPool) -> bool {
-        Arc::ptr_eq(self.part.semaphore(), &pool.free)
-    }
-
-    pub fn holder(&self) -> Holder {
-        self.holder
+        Arc::ptr_eq(self.0.semaphore(), &pool.free)
     }
 }
 
@@ -75,13 +65,13 @@ mod tests {
     #[test]
     fn more_than_the_size_waits_for_the_whole_pool_and_is_not_overtaken() {
         let pool = WaitingPool::new(10);
-        let first = pool.try_reserve(Holder::REQUEST, 4).expect("fits");
-        let mut large = pin!(pool.reserve(Holder::COMMIT, 1000));
+        let first = pool.try_reserve(4).expect("fits");
+        let mut large = pin!(pool.reserve(1000));
         assert!(large.as_mut().now_or_never().is_none());
-        assert!(pool.try_reserve(Holder::REQUEST, 1).is_none());
+        assert!(pool.try_reserve(1).is_none());
         drop(first);
         let large = large.now_or_never().expect("the pool is free");
-        assert_eq!((pool.used(), large.holder()), (10, Holder::COMMIT));
+        assert_eq!(pool.used(), 10);
         drop(large);
         assert_eq!(pool.used(), 0);
     }

@@ -5,15 +5,16 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidemark_archive::BlockReader;
+use tidemark_catalogue::Catalogue;
 use tidemark_engine::{Database, genesis_position};
 use tidemark_history::PastPages;
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::{
-    Bookmark, Catalogue, CatalogueEntry, Epoch, Failure, FailureKind, Moment, Position, Seq,
-    ShortBookmark,
+    Bookmark, CatalogueEntry, Epoch, Failure, FailureKind, Moment, Position, Seq, ShortBookmark,
 };
 
 use super::remote::StateElsewhere;
@@ -65,57 +66,62 @@ impl<'h> Lineage<'h> {
     }
 
     /// Returns the position that a moment names. A time before the database was made names the empty state.
-    pub async fn resolve(&mut self, moment: Moment) -> Result<Position, Failure> {
-        let (entry, search) = (self.entry, &mut self.search);
-        let found = match moment {
-            Moment::Short(short) if short == genesis_position().into() => {
-                return Ok(genesis_position());
-            }
-            Moment::Short(short) if short == self.present.into() => return Ok(self.present),
-            Moment::Short(short) if short > self.present.into() => {
-                let newest = ShortBookmark::from(self.present);
-                let text = format!("the state {short} does not exist: the database is at {newest}");
-                return Err(Failure::new(FailureKind::BadBookmark, text));
-            }
-            Moment::Short(short) => search.at_short(entry, short).await?,
-            Moment::Bookmark(bookmark) => {
-                search
-                    .at_bookmark(entry, bookmark, self.catalogue.bookmark_key())
-                    .await?
-            }
-            Moment::Time(_) | Moment::Ago(_) => {
-                let time_ms = search.history.time_of(moment)?;
-                let mut stay = search.present(entry).await?;
-                while search.is_before(time_ms, &stay).await? {
-                    stay = match search.before(&stay).await? {
-                        Before::Stay(earlier) if earlier.uuid == entry.uuid => earlier,
-                        Before::Stay(_) => return Err(self.before_undeletion()),
-                        Before::Lost(failure) => return Err(failure),
-                        Before::Nothing => return Ok(genesis_position()),
-                    };
+    pub fn resolve(&mut self, moment: Moment) -> BoxFuture<'_, Result<Position, Failure>> {
+        Box::pin(async move {
+            let (entry, search) = (self.entry, &mut self.search);
+            let found = match moment {
+                Moment::Short(short) if short == genesis_position().into() => {
+                    return Ok(genesis_position());
                 }
-                search.at_time(entry, time_ms).await?
+                Moment::Short(short) if short == self.present.into() => return Ok(self.present),
+                Moment::Short(short) if short > self.present.into() => {
+                    let newest = ShortBookmark::from(self.present);
+                    let text =
+                        format!("the state {short} does not exist: the database is at {newest}");
+                    return Err(Failure::new(FailureKind::BadBookmark, text));
+                }
+                Moment::Short(short) => search.at_short(entry, short).await?,
+                Moment::Bookmark(bookmark) => {
+                    search
+                        .at_bookmark(entry, bookmark, self.catalogue.bookmark_key())
+                        .await?
+                }
+                Moment::Time(_) | Moment::Ago(_) => {
+                    let time_ms = search.history.time_of(moment)?;
+                    let mut stay = search.present(entry).await?;
+                    while search.is_before(time_ms, &stay).await? {
+                        stay = match search.before(&stay).await? {
+                            Before::Stay(earlier) if earlier.uuid == entry.uuid => earlier,
+                            Before::Stay(_) => return Err(self.before_undeletion()),
+                            Before::Lost(failure) => return Err(failure),
+                            Before::Nothing => return Ok(genesis_position()),
+                        };
+                    }
+                    search.at_time(entry, time_ms).await?
+                }
+            };
+            match found.stay.uuid == entry.uuid {
+                true => Ok(found.position),
+                false => Err(self.before_undeletion()),
             }
-        };
-        match found.stay.uuid == entry.uuid {
-            true => Ok(found.position),
-            false => Err(self.before_undeletion()),
-        }
+        })
     }
 
     /// Finds where the pages of a state are kept. Those of an epoch's last state are kept as the next epoch's first.
-    pub async fn find(&mut self, mut at: Position) -> Result<FoundState, Failure> {
-        while let Some(end) = self.epoch_end(at)? {
-            if at != end.position {
-                let is_kept = self.search.went_through(self.entry, at, end.position);
-                if is_kept.await? == Some(false) {
-                    return Err(self.lost(at));
+    pub fn find(&mut self, mut at: Position) -> BoxFuture<'_, Result<FoundState, Failure>> {
+        Box::pin(async move {
+            while let Some(end) = self.epoch_end(at)? {
+                if at != end.position {
+                    let is_kept = self.search.went_through(self.entry, at, end.position);
+                    if is_kept.await? == Some(false) {
+                        return Err(self.lost(at));
+                    }
+                    break;
                 }
-                break;
+                at = first_of_next(end);
             }
-            at = first_of_next(end);
-        }
-        self.locate(at).await
+            self.locate(at).await
+        })
     }
 
     /// Returns the pages of a state. `own` reads them from this voter's history. If another voter must send them, those that
@@ -138,48 +144,54 @@ impl<'h> Lineage<'h> {
     }
 
     /// Returns what follows a state that [`Lineage::find`] accepts.
-    pub async fn next(&mut self, after: Position) -> Result<Next, Failure> {
-        let until = match self.epoch_end(after)? {
-            None if after == self.present => return Ok(Next::Nothing),
-            None => self.present,
-            Some(end) if after == end.position => return Ok(Next::Epoch(first_of_next(end))),
-            Some(end) => end.position,
-        };
-        let found = self.locate(after).await?;
-        let handover = found.stay.last().filter(|last| until.reached(last));
-        match self.blocks(&found).await {
-            Ok(blocks) => Ok(Next::Blocks(blocks, handover.unwrap_or(until))),
-            Err(failure) if after.seq == Seq::ZERO && failure.kind == FailureKind::BadRequest => {
-                let first = Moment::Short(ShortBookmark {
-                    epoch: Epoch::FIRST,
-                    seq: Seq(1),
-                });
-                self.resolve(first).await.map(Next::FirstState)
+    pub fn next(&mut self, after: Position) -> BoxFuture<'_, Result<Next, Failure>> {
+        Box::pin(async move {
+            let until = match self.epoch_end(after)? {
+                None if after == self.present => return Ok(Next::Nothing),
+                None => self.present,
+                Some(end) if after == end.position => return Ok(Next::Epoch(first_of_next(end))),
+                Some(end) => end.position,
+            };
+            let found = self.locate(after).await?;
+            let handover = found.stay.last().filter(|last| until.reached(last));
+            match self.blocks(&found).await {
+                Ok(blocks) => Ok(Next::Blocks(blocks, handover.unwrap_or(until))),
+                Err(failure)
+                    if after.seq == Seq::ZERO && failure.kind == FailureKind::BadRequest =>
+                {
+                    let first = Moment::Short(ShortBookmark {
+                        epoch: Epoch::FIRST,
+                        seq: Seq(1),
+                    });
+                    self.resolve(first).await.map(Next::FirstState)
+                }
+                Err(failure) => Err(failure),
             }
-            Err(failure) => Err(failure),
-        }
+        })
     }
 
     /// Turns a failure about the state `at` into one for a consumer of changes.
-    pub async fn explain(&mut self, at: Option<Position>, failure: Failure) -> Failure {
-        if failure.kind == FailureKind::Deadline {
-            return Failure::unavailable(failure.message);
-        }
-        if failure.kind != FailureKind::BadRequest {
-            return failure;
-        }
-        self.search.deadline = Deadline::after(DEADLINE_MAX);
-        if let Some(at) = at.filter(|at| at.epoch == self.present.epoch)
-            && self.search.went_through(self.entry, at, self.present).await == Ok(Some(false))
-        {
-            return self.lost(at);
-        }
-        let oldest = self.oldest().await.unwrap_or(self.present);
-        let text = format!(
-            "{failure}. Changes can be served from bookmark {} on, or begin again with since=snapshot",
-            self.bookmark(oldest)
-        );
-        Failure::new(FailureKind::Gone, text)
+    pub fn explain(&mut self, at: Option<Position>, failure: Failure) -> BoxFuture<'_, Failure> {
+        Box::pin(async move {
+            if failure.kind == FailureKind::Deadline {
+                return Failure::unavailable(failure.message);
+            }
+            if failure.kind != FailureKind::BadRequest {
+                return failure;
+            }
+            self.search.deadline = Deadline::after(DEADLINE_MAX);
+            if let Some(at) = at.filter(|at| at.epoch == self.present.epoch)
+                && self.search.went_through(self.entry, at, self.present).await == Ok(Some(false))
+            {
+                return self.lost(at);
+            }
+            let oldest = self.oldest().await.unwrap_or(self.present);
+            let text = format!(
+                "{failure}. Changes can be served from bookmark {} on, or begin again with since=snapshot",
+                self.bookmark(oldest)
+            );
+            Failure::new(FailureKind::Gone, text)
+        })
     }
 
     /// Returns the oldest state from which this voter's own history leads to the present.

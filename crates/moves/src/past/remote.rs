@@ -21,7 +21,7 @@ use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX};
 use tidemark_protocol::node::HistoryQuery;
 use tidemark_protocol::{
     CellId, DatabaseId, Epoch, Failure, LocalId, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark,
-    headers,
+    failure_texts, headers,
 };
 
 use super::deleted::Deleted;
@@ -39,8 +39,6 @@ const PAGES_PER_SECOND_MIN: u32 = 2048;
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 /// The bound on an answer whose length is not known beforehand.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// A voter also says this about a question of a later version.
-const MALFORMED: &str = "the question about the past is malformed";
 
 /// Each answer is the JSON of what the [`CellHistory`] returns, unless its variant says otherwise.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -91,7 +89,7 @@ impl Question {
             .ok()
             .and_then(|body| serde_json::from_slice(&body.ok()?).ok());
         // The sender's client has made no mistake, and must not take the history for gone.
-        question.ok_or_else(|| Failure::unavailable(MALFORMED))
+        question.ok_or_else(failure_texts::malformed_history_request)
     }
 }
 
@@ -127,7 +125,7 @@ impl Search<'_> {
 fn in_cell(stay: &Stay, failure: &Failure) -> Failure {
     let Stay { uuid, cell, .. } = stay;
     let text = format!("that part of the history of database {uuid} is in cell {cell}: {failure}");
-    match failure.message == MALFORMED {
+    match failure_texts::is_malformed_history_request(failure) {
         true => Failure::unavailable(text + ", or of a later version"),
         false => Failure::new(failure.kind, text),
     }
@@ -135,7 +133,7 @@ fn in_cell(stay: &Stay, failure: &Failure) -> Failure {
 
 /// Rewords the refusal of a question that a cell does not know yet.
 pub(super) fn unless_too_old(cell: CellId, failure: Failure) -> Failure {
-    match failure.message == MALFORMED {
+    match failure_texts::is_malformed_history_request(&failure) {
         true => Failure::bad_request(format!(
             "cell {cell} runs a version before 0.3.0: upgrade it"
         )),

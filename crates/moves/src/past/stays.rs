@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use tidemark_cells::moves_table::{self, RowState};
-use tidemark_cells::{Voter, text};
+use tidemark_catalogue::moves::{self, RowState};
+use tidemark_cells::Voter;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, LocalId, Moment, Position};
 
@@ -118,7 +119,7 @@ impl Records {
         };
         let mut records = Self::default();
         if let Some(former) = former {
-            let moved = moves_table::arrival(voter, former.id).await?;
+            let moved = moves::arrival(voter, former.id).await?;
             let stay = Stay {
                 cell: own.unwrap_or(CellId::HOME),
                 id: former.id,
@@ -132,8 +133,7 @@ impl Records {
         let Some(own) = own else {
             return Ok(records);
         };
-        let decided = "uuid = ? AND +state IN ('given', 'open', 'done')";
-        for row in moves_table::select(voter, decided, [text(uuid)]).await? {
+        for row in moves::successful(voter, uuid).await? {
             let arrival = row.position.map(|position| Arrival {
                 from: if row.state == RowState::Given {
                     own
@@ -152,16 +152,21 @@ impl Records {
 
 impl Search<'_> {
     /// Returns the stay of a database that this cell owns.
-    pub async fn present(&mut self, entry: &CatalogueEntry) -> Result<Stay, Failure> {
-        let stay = Stay {
-            cell: self.own,
-            id: entry.id,
-            uuid: entry.uuid,
-            created_at: entry.created_at.clone(),
-            arrival: None,
-            end: End::Open,
-        };
-        self.with_arrival(stay).await?
+    pub fn present<'a>(
+        &'a mut self,
+        entry: &'a CatalogueEntry,
+    ) -> BoxFuture<'a, Result<Stay, Failure>> {
+        Box::pin(async move {
+            let stay = Stay {
+                cell: self.own,
+                id: entry.id,
+                uuid: entry.uuid,
+                created_at: entry.created_at.clone(),
+                arrival: None,
+                end: End::Open,
+            };
+            self.with_arrival(stay).await?
+        })
     }
 
     pub(super) async fn before(&mut self, stay: &Stay) -> Result<Before, Failure> {

@@ -9,18 +9,21 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use tidemark_cells::{Voter, Written, moves_table, set_setting, statement};
+use tidemark_catalogue::changes::CHANGES_SCHEMA;
+use tidemark_catalogue::databases::PLACEMENT_SCHEMA;
+use tidemark_catalogue::settings::{CELL, set_setting};
+use tidemark_catalogue::{
+    Catalogue, CatalogueReader, CatalogueReading, Tables, Written, first_schema, moves, statement,
+};
+use tidemark_cells::Voter;
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Control, Database, Opened, Options, Stamp};
 use tidemark_host::{Deadline, DiskPath, Environment, SystemDisk, TcpConnector, TempDir, Threads};
-use tidemark_protocol::catalogue::{
-    CELL, CHANGES_SCHEMA, CatalogueReading, PLACEMENT_SCHEMA, SCHEMA,
-};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::RowCollector;
 use tidemark_protocol::{
-    Catalogue, CatalogueReader, CellId, Failure, FailureKind, LocalId, NodeId, Position, Regions,
-    RequestId, Seq, Statement, Term, Transaction, Value,
+    CellId, Failure, FailureKind, LocalId, NodeId, Position, Regions, RequestId, Seq, Statement,
+    Term, Transaction, Value,
 };
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{Instant, sleep};
@@ -161,11 +164,12 @@ impl Cell {
         let settings = format!(
             "INSERT INTO settings VALUES ('bookmark_key', zeroblob(16)), ('primary_region', 'WEUR'), ('cell', {own})"
         );
+        let first = first_schema();
         let schema = [
-            SCHEMA,
+            first.as_str(),
             CHANGES_SCHEMA,
             PLACEMENT_SCHEMA,
-            moves_table::SCHEMA,
+            moves::SCHEMA,
             &settings,
         ];
         let mut statements = schema.map(|sql| statement(sql, [])).to_vec();
@@ -300,25 +304,9 @@ impl Cell {
 }
 
 #[async_trait]
-impl Voter for Cell {
-    fn term(&self) -> watch::Receiver<Option<Term>> {
-        self.term.subscribe()
-    }
-
-    fn other_leader(&self) -> Option<(NodeId, String)> {
-        None
-    }
-
-    async fn confirm(&self, term: Term, _: Deadline) -> bool {
-        *self.term.borrow() == Some(term)
-    }
-
+impl Tables for Cell {
     fn catalogue(&self) -> Option<Arc<Catalogue>> {
         self.catalogue.lock().clone()
-    }
-
-    fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {
-        self.position.subscribe()
     }
 
     async fn read(&self, database: LocalId, query: Statement) -> Result<Vec<Vec<Value>>, Failure> {
@@ -335,6 +323,25 @@ impl Voter for Cell {
         let written = self.propose(term, || self.execute(database, &statements, request))?;
         self.refresh();
         Ok(written)
+    }
+}
+
+#[async_trait]
+impl Voter for Cell {
+    fn term(&self) -> watch::Receiver<Option<Term>> {
+        self.term.subscribe()
+    }
+
+    fn other_leader(&self) -> Option<(NodeId, String)> {
+        None
+    }
+
+    async fn confirm(&self, term: Term, _: Deadline) -> bool {
+        *self.term.borrow() == Some(term)
+    }
+
+    fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {
+        self.position.subscribe()
     }
 }
 

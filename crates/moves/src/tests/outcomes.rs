@@ -1,6 +1,7 @@
 //! What travels with a database, how a move ends, and what its status says.
 
-use tidemark_cells::GenerationRange;
+use tidemark_catalogue::moves::steps::KEPT_MS;
+use tidemark_catalogue::registry::GenerationRange;
 use tidemark_engine::Owner;
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{
@@ -10,7 +11,6 @@ use tidemark_protocol::{
 use super::*;
 use crate::MovableCopies;
 use crate::source::LAST_BYTES_MAX;
-use crate::statements::KEPT_MS;
 use crate::target::LOG_WAIT;
 
 /// Takes an empty database of cell 0 into the epoch 9, as a recovery does.

@@ -1,7 +1,8 @@
 //! The rules of `docs/internals/moves.md` that this crate keeps. The voter keeps 1, 3, 5 and 7.
 
+use tidemark_catalogue::moves::steps;
+
 use super::*;
-use crate::statements;
 
 fn cancel() -> Wish {
     Wish::Cancel {
@@ -42,7 +43,7 @@ async fn rule_2_writers_wait_as_long_as_the_decision_is_in_doubt() {
 #[tokio::test(start_paused = true)]
 async fn rule_4_given_is_said_only_after_the_source_has_read_it() {
     let cluster = leaving().await;
-    let give = statements::give(&cluster.row(0).await, genesis_position(), 0);
+    let give = steps::give(&cluster.row(0).await, genesis_position(), 0);
     cluster.cells[0].execute(LocalId::CATALOGUE, &give, None);
     assert!(cluster.owner().is_some());
     assert!(matches!(cluster.ask(Wish::More).await, Answer::Given(_)));
@@ -54,7 +55,7 @@ async fn rule_6_a_deletion_just_before_the_decision_counts() {
     let cluster = leaving().await;
     let delete = statement("DELETE FROM databases", []);
     cluster.cells[0].execute(LocalId::CATALOGUE, &[delete], None);
-    let reason = statements::DELETED.to_owned();
+    let reason = steps::DELETED.to_owned();
     assert_eq!(cluster.ask(Wish::Finish).await, Answer::Refused { reason });
     assert!(
         !*cluster.cells[0].writer.lock().await.lock(),
@@ -74,8 +75,8 @@ async fn rule_8_the_decision_is_written_once() {
         let (decided, owner) = (cluster.row(0).await, cluster.owner());
         assert_eq!(decided.state, state);
         // These were queued behind it.
-        let give = statements::give(&undecided, genesis_position(), 0);
-        for late in [moves_table::refuse(undecided.target, "late", 0), give] {
+        let give = steps::give(&undecided, genesis_position(), 0);
+        for late in [moves::refuse(undecided.target, "late", 0), give] {
             cluster.cells[0].execute(LocalId::CATALOGUE, &late, None);
             cluster.cells[0].refresh();
             assert_eq!((&cluster.row(0).await, cluster.owner()), (&decided, owner));
@@ -119,7 +120,7 @@ async fn given_unheard() -> Cluster {
 /// Lets days pass without a message, and elects another leader.
 async fn long_silence(cluster: &Cluster, cell: usize) {
     cluster.world.deliver(|_| Delivery::Lost);
-    tokio::time::advance(Duration::from_millis(2 * statements::KEPT_MS)).await;
+    tokio::time::advance(Duration::from_millis(2 * steps::KEPT_MS)).await;
     sleep(A_WHILE * 10).await;
     cluster.cells[cell].elect();
     sleep(A_WHILE).await;

@@ -58,7 +58,7 @@ impl Connector for TlsConnector {
         if handles.left() == 0 {
             return Err(io::Error::other("this process has no file handle to spare"));
         }
-        Ok(Some(handles.connections.reserve_anyway(Holder::REQUEST, 1)))
+        Ok(Some(handles.connections.reserve_anyway(Holder::NODE, 1)))
     }
 
     fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a> {

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use tidemark_catalogue::{CatalogueReader, CatalogueReading};
 use tidemark_engine::{Control, Database, Options};
 use tidemark_host::{DiskPath, TempDir};
-use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading, Hidden};
+use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::{CatalogueEntry, LocalId};
 
 const READ_WAIT: Duration = Duration::from_secs(60);

@@ -9,14 +9,11 @@ use tidemark_protocol::{Failure, FailureKind};
 
 /// Reserves one of the node's exports. The failure calls their `holders` by that name.
 pub fn export_permit(budget: &Budget, holders: &str) -> Result<Reservation, Failure> {
-    budget
-        .exports
-        .try_reserve(Holder::REQUEST, 1)
-        .ok_or_else(|| {
-            let max = budget.exports.size();
-            let text = format!("{max} {holders} are running, which is this node's limit");
-            Failure::overloaded(text).retry_after(Duration::from_secs(5))
-        })
+    budget.exports.try_reserve(Holder::NODE, 1).ok_or_else(|| {
+        let max = budget.exports.size();
+        let text = format!("{max} {holders} are running, which is this node's limit");
+        Failure::overloaded(text).retry_after(Duration::from_secs(5))
+    })
 }
 
 /// Returns the failure that the client of an export gets. `of_read` gives it for a failed read.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::response::Response;
+use tidemark_catalogue::epoch_ends::AncestryQuery;
 use tidemark_net::Admitted;
-use tidemark_protocol::catalogue::AncestryQuery;
 use tokio::time::timeout;
 
 use super::Shipper;

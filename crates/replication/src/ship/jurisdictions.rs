@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
-use tidemark_protocol::catalogue::CatalogueChanges;
+use tidemark_catalogue::{Catalogue, CatalogueChanges};
 use tidemark_protocol::placement::{CellId, Cells};
-use tidemark_protocol::{Catalogue, CatalogueEntry, LocalId, Region, Regions};
+use tidemark_protocol::{CatalogueEntry, LocalId, Region, Regions};
 
 use crate::feed::Feed;
 use crate::source::Withheld;

@@ -27,10 +27,10 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tidemark_catalogue::epoch_ends::AncestryQuery;
 use tidemark_host::Threads;
 use tidemark_host::budget::{Holder, Pool};
 use tidemark_net::Admitted;
-use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::headers::{ADVERTISED, CELL, HOLDS, SOURCE, STREAM};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{ClusterId, LocalId, NodeId, Region, Regions};
@@ -167,8 +167,8 @@ impl Shipper {
         if !knows_cells && self.jurisdictions.cell().is_some() {
             return (StatusCode::CONFLICT, ShipError::OneCell.to_string()).into_response();
         }
-        let orphan = says(features, CHILD)
-            .then(|| self.orphans.try_reserve(Holder::BACKGROUND, 1).ok_or(()));
+        let orphan =
+            says(features, CHILD).then(|| self.orphans.try_reserve(Holder::NODE, 1).ok_or(()));
         let Ok(orphan) = orphan.transpose() else {
             let max = self.orphans.size();
             let text = format!(

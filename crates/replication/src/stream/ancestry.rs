@@ -3,7 +3,7 @@
 //! The replica opens a WebSocket at the stream's URL with [`PATH_SUFFIX`]. Each binary message is a JSON array of
 //! [`AncestryQuery`], and its answer is an array with a [`Lineage`] for each.
 
-use tidemark_protocol::catalogue::AncestryQuery;
+use tidemark_catalogue::epoch_ends::AncestryQuery;
 
 use super::Lineage;
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::body::to_bytes;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, headers};
@@ -30,60 +31,64 @@ pub(crate) enum Sent {
 
 impl Forwarder {
     /// Sends `outgoing` once. For a request in doubt `retry` is set, and has the node to avoid, if any.
-    pub(crate) async fn send_to_cell(
-        &self,
-        route: DatabaseRoute<'_>,
-        outgoing: &Outgoing<'_>,
-        options: &RequestOptions,
-        retry: Option<Option<&str>>,
-    ) -> Result<Sent, Failure> {
-        let (cell, is_far) = (route.cell.unwrap_or(CellId::HOME), route.far().is_some());
-        if is_far && self.directory.is_removed(cell) {
-            return Ok(Sent::Pointer(None));
-        }
-        // A write to a node that may be frozen would be in doubt, so a probe goes first.
-        let upstream = if is_far && (retry.is_some() || self.directory.is_missed(cell)) {
-            self.far_leader(cell, options.deadline).await
-        } else {
-            route.upstream()
-        };
-        let Some(upstream) = upstream else {
-            return Ok(Sent::NotRun(Err(no_leader(cell))));
-        };
-        if let Some(silent) = retry.filter(|_| !is_far)
-            && (silent == Some(&upstream) || !self.is_ready(&upstream).await)
-        {
-            return Ok(Sent::NotRun(Err(no_leader(cell))));
-        }
-        let refused = match self.try_at(&upstream, route, outgoing, options).await {
-            Err(ForwardError::Failed(failure)) => return Err(failure),
-            Err(ForwardError::InDoubt(doubt)) => return Ok(Sent::InDoubt(doubt)),
-            // A voter that is cut off reports an outage, though the others may have a leader.
-            Ok(Forwarded::Answered(answer)) if is_unavailable(&answer) => Sent::NotRun(Ok(answer)),
-            Ok(Forwarded::Answered(answer)) => return Ok(Sent::Answered(answer)),
-            Ok(Forwarded::NotRun(Ok(answer))) if has_pointer(&answer) => {
-                let (head, body) = answer.into_parts();
-                // The connection is only kept if its answer was read.
-                let _ = timeout(PROBE_WAIT, to_bytes(body, PROBE_BYTES_MAX)).await;
-                if let Some(next) = header::text(&head.headers, headers::CELL) {
-                    return Ok(Sent::Pointer(next.parse().ok()));
-                }
-                if is_far {
-                    self.directory
-                        .pass_over(cell, &upstream, Some(&head.headers));
-                    return Ok(Sent::Pointer(Some(cell)));
-                }
-                Sent::NotRun(Err(no_leader(cell)))
+    pub(crate) fn send_to_cell<'r>(
+        &'r self,
+        route: DatabaseRoute<'r>,
+        outgoing: &'r Outgoing<'r>,
+        options: &'r RequestOptions,
+        retry: Option<Option<&'r str>>,
+    ) -> BoxFuture<'r, Result<Sent, Failure>> {
+        Box::pin(async move {
+            let (cell, is_far) = (route.cell.unwrap_or(CellId::HOME), route.far().is_some());
+            if is_far && self.directory.is_removed(cell) {
+                return Ok(Sent::Pointer(None));
             }
-            Ok(Forwarded::NotRun(outcome)) => Sent::NotRun(outcome),
-        };
-        if is_far
-            && let Some(leader) = self.far_leader(cell, options.deadline).await
-            && leader != upstream
-        {
-            return Ok(Sent::Pointer(Some(cell)));
-        }
-        Ok(refused)
+            // A write to a node that may be frozen would be in doubt, so a probe goes first.
+            let upstream = if is_far && (retry.is_some() || self.directory.is_missed(cell)) {
+                self.far_leader(cell, options.deadline).await
+            } else {
+                route.upstream()
+            };
+            let Some(upstream) = upstream else {
+                return Ok(Sent::NotRun(Err(no_leader(cell))));
+            };
+            if let Some(silent) = retry.filter(|_| !is_far)
+                && (silent == Some(&upstream) || !self.is_ready(&upstream).await)
+            {
+                return Ok(Sent::NotRun(Err(no_leader(cell))));
+            }
+            let refused = match self.try_at(&upstream, route, outgoing, options).await {
+                Err(ForwardError::Failed(failure)) => return Err(failure),
+                Err(ForwardError::InDoubt(doubt)) => return Ok(Sent::InDoubt(doubt)),
+                // A voter that is cut off reports an outage, though the others may have a leader.
+                Ok(Forwarded::Answered(answer)) if is_unavailable(&answer) => {
+                    Sent::NotRun(Ok(answer))
+                }
+                Ok(Forwarded::Answered(answer)) => return Ok(Sent::Answered(answer)),
+                Ok(Forwarded::NotRun(Ok(answer))) if has_pointer(&answer) => {
+                    let (head, body) = answer.into_parts();
+                    // The connection is only kept if its answer was read.
+                    let _ = timeout(PROBE_WAIT, to_bytes(body, PROBE_BYTES_MAX)).await;
+                    if let Some(next) = header::text(&head.headers, headers::CELL) {
+                        return Ok(Sent::Pointer(next.parse().ok()));
+                    }
+                    if is_far {
+                        self.directory
+                            .pass_over(cell, &upstream, Some(&head.headers));
+                        return Ok(Sent::Pointer(Some(cell)));
+                    }
+                    Sent::NotRun(Err(no_leader(cell)))
+                }
+                Ok(Forwarded::NotRun(outcome)) => Sent::NotRun(outcome),
+            };
+            if is_far
+                && let Some(leader) = self.far_leader(cell, options.deadline).await
+                && leader != upstream
+            {
+                return Ok(Sent::Pointer(Some(cell)));
+            }
+            Ok(refused)
+        })
     }
 
     /// Asks the voters of another cell which of them leads.

@@ -83,7 +83,10 @@ impl<R: Routable> Search<'_, R> {
         }
         let waited = self.prepare_to_forward();
         let outgoing = self.request.outgoing(self.id, &self.options);
-        let forwarded = Box::pin(route.forwarder.forward(route, outgoing, &self.options)).await;
+        let forwarded = route
+            .forwarder
+            .forward(route, outgoing, &self.options)
+            .await;
         match forwarded {
             Ok(Forwarded::NotRun(outcome)) => Ok(Tried::NoLeader(outcome)),
             Ok(Forwarded::Answered(response)) => Ok(self.answered(response, waited)),

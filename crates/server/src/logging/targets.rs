@@ -30,12 +30,16 @@ const MOVED: &str = "\
     engine::rebuild                             engine::images::rebuild
     engine::strand                              host::strand
     gateway::access::trail                      gateway::access::audit_trail
+    gateway::apps                               live::apps
+    gateway::d1::databases                      d1::databases
+    gateway::d1::transfer                       d1::transfer
     gateway::forward                            router::forwarder
     gateway::forward::reach                     router::forwarder::unreachable
     gateway::guard                              router::http::crc
     gateway::handover                           router::outcome
+    gateway::hrana::dump                        hrana::dump
     gateway::http::crc                          router::http::crc
-    gateway::primary                            gateway::d1::databases
+    gateway::primary                            d1::databases
     gateway::route::forwarder                   router::forwarder
     gateway::route::outcome                     router::outcome
     gateway::transit::spool                     gateway::transfer::spool

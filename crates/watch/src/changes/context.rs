@@ -166,8 +166,8 @@ impl Turns {
     }
 
     pub(super) async fn take(&self, wait_max: Duration) -> Result<Permit, Failure> {
-        let _waiting = self.waiting.reserve_anyway(Holder::REQUEST, 1);
-        let turn = timeout(wait_max, self.pool.reserve(Holder::REQUEST, 1)).await;
+        let _waiting = self.waiting.reserve_anyway(Holder::NODE, 1);
+        let turn = timeout(wait_max, self.pool.reserve(1)).await;
         turn.map_err(|_late| {
             let (what, count) = (self.what, self.pool.size());
             overloaded(format!(

@@ -58,7 +58,7 @@ impl Decoders {
     ) -> watch::Receiver<Buffer> {
         let mut all = context.decoders.0.lock();
         let running = all.entry((copy.id, format)).or_insert_with(|| {
-            let holder = Holder::REQUEST.of(copy.id);
+            let holder = Holder::of(copy.id);
             let buffer = watch::Sender::new(Buffer::new(context, holder));
             let decoder = Arc::new(Decoder {
                 context: Arc::clone(context),
@@ -144,7 +144,7 @@ impl Decoder {
             .context
             .metrics
             .decoders
-            .reserve_anyway(Holder::REQUEST, 1);
+            .reserve_anyway(Holder::NODE, 1);
         let mut ending = Ending(&self, interrupted());
         let listeners = self.context.copies.listeners();
         let _listening = listeners.listen(self.local_id, Arc::clone(&self.inbox) as _);

@@ -10,9 +10,9 @@ use tidemark_protocol::{
 };
 use tidemark_rows::{Change, Decoder, Error, Options, Pages, Row, Sink, Table};
 
-use super::context::{Context, overloaded};
+use super::context::Context;
 use super::entry::{Entry, EntryBuilder, Header};
-use super::layouts::{CountedLayouts, NO_ROOM};
+use super::layouts::CountedLayouts;
 use super::long_rows::LongRows;
 
 /// Turns the transactions after a state into entries.
@@ -117,8 +117,8 @@ fn options(format: Format, tables: Option<&Tables>) -> Options {
 }
 
 fn failure(error: &Error) -> Failure {
-    if matches!(error, Error::Layout { message, .. } if message == NO_ROOM) {
-        return overloaded(NO_ROOM.to_owned());
+    if let Error::Refused(refusal) = error {
+        return Failure::clone(refusal);
     }
     if let Error::Read { source, .. } = error
         && let Some(refusal) = source.get_ref().and_then(|it| it.downcast_ref::<Failure>())

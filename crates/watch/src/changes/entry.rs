@@ -176,8 +176,7 @@ impl<'c> EntryBuilder<'c> {
     fn spool(&mut self) -> Result<(), Failure> {
         let pool = &self.context.metrics.spool_bytes;
         let spooled = &mut self.entry.spooled;
-        let share =
-            spooled.get_or_insert_with(|| Reservation::empty(pool.clone(), Holder::REQUEST));
+        let share = spooled.get_or_insert_with(|| Reservation::empty(pool.clone(), Holder::NODE));
         share.grow(self.lines.len());
         // Snapshots that are read slowly must leave room for other consumers' transactions.
         let (quarters, reserves) = match self.entry.header.is_snapshot() {

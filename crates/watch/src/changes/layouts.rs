@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use parking_lot::Mutex;
 use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::layout::{Column, Layout};
-use tidemark_protocol::{DatabaseId, LocalId};
+use tidemark_protocol::{DatabaseId, Failure, LocalId};
 use tidemark_rows::{Decoder, Layouts};
 
-use super::context::Context;
+use super::context::{Context, overloaded};
 
 /// The error of a layout that does not fit.
-pub(super) const NO_ROOM: &str =
+const NO_ROOM: &str =
     "this node has no memory for the definitions of so many tables: try again, or another node";
 /// What a column takes besides its name and type, with the allocator's rounding.
 const COLUMN_BYTES: usize = size_of::<Column>() + 48;
@@ -25,7 +25,7 @@ pub(super) struct CountedLayouts {
 
 impl CountedLayouts {
     pub(super) fn new(context: &Context, database: DatabaseId) -> Arc<Self> {
-        let holder = Holder::REQUEST.of(LocalId::first(database));
+        let holder = Holder::of(LocalId::first(database));
         Arc::new(Self {
             memory: Mutex::new(Reservation::empty(context.table_bytes.clone(), holder)),
             has_grown: AtomicBool::new(false),
@@ -45,10 +45,14 @@ impl CountedLayouts {
 
 impl Layouts for CountedLayouts {
     fn layout(&self, name: &str, sql: &str) -> Result<Layout, String> {
-        let layout = tidemark_engine::table_layout(name, sql)?;
+        tidemark_engine::table_layout(name, sql)
+    }
+
+    fn reserve(&self, sql: &str, layout: &Layout) -> Result<(), Failure> {
         self.has_grown.store(true, Relaxed);
-        let fits = self.memory.lock().try_grow(bytes(sql, &layout));
-        fits.then_some(layout).ok_or_else(|| NO_ROOM.to_owned())
+        let fits = self.memory.lock().try_grow(bytes(sql, layout));
+        fits.then_some(())
+            .ok_or_else(|| overloaded(NO_ROOM.to_owned()))
     }
 }
 

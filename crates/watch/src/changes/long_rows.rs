@@ -43,7 +43,7 @@ impl LongRows {
 /// Reserves `more` for a row that has `held` of the pool. Fails with 429 if others have the memory, and with 413 if the pool is too small.
 pub(super) fn reserve(pool: &Pool, held: usize, more: usize) -> Result<Reservation, Failure> {
     let bytes = held + more;
-    pool.try_reserve(Holder::REQUEST, more).ok_or_else(|| match bytes > pool.size() {
+    pool.try_reserve(Holder::NODE, more).ok_or_else(|| match bytes > pool.size() {
         true => Failure::too_large(format!(
             "a row takes {bytes} bytes in a stream of changes, and this node has {} for it: leave its table out, or give the node more memory",
             pool.size()
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn only_a_row_that_could_fit_is_told_to_try_again() {
         let pool = Pool::new(100);
-        let _record_and_others = pool.try_reserve(Holder::REQUEST, 60);
+        let _record_and_others = pool.try_reserve(Holder::NODE, 60);
         let refusal = |more| reserve(&pool, 30, more).err().map(|it| it.kind);
         assert_eq!(refusal(40), None);
         assert_eq!(refusal(70), Some(FailureKind::Overloaded));

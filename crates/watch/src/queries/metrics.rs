@@ -74,7 +74,7 @@ impl Metrics {
         queries: usize,
         bytes: usize,
     ) -> Result<(), Failure> {
-        let holder = Holder::REQUEST.of(database);
+        let holder = Holder::of(database);
         let lacks = |pool: &Pool, more: usize| more > 0 && !pool.has_room_for(holder, more);
         let limit = if lacks(&self.live.queries, queries) {
             format!("{} live queries", self.live.queries.size())
@@ -101,7 +101,7 @@ pub(super) type Counted = [Reservation; 2];
 impl Usage {
     /// Counts so many queries and bytes until the result is dropped.
     pub(super) fn add(&self, database: LocalId, queries: usize, bytes: usize) -> Counted {
-        let holder = Holder::REQUEST.of(database);
+        let holder = Holder::of(database);
         [
             self.queries.reserve_anyway(holder, queries),
             self.bytes.reserve_anyway(holder, bytes),

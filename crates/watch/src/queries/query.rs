@@ -125,11 +125,3 @@ pub(super) fn error_body(failure: &Failure, precondition: Option<&Precondition>)
         json: json.into(),
     }
 }
-
-/// Refuses a live query. `reason` completes "the query …".
-pub(super) fn needs_interval(reason: &str) -> Failure {
-    let text = format!(
-        "the query {reason}, so it cannot follow each write; watch it with an interval, such as \"every\":\"5s\""
-    );
-    Failure::bad_request(text)
-}

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_engine::{Control, ReadError};
-use tidemark_host::budget::Holder;
 use tidemark_host::on_thread;
+use tidemark_protocol::failure_texts::needs_interval;
 
 use super::database::WatchedDatabase;
 use super::patch::Patch;
-use super::query::{Answer, needs_interval};
+use super::query::Answer;
 use super::run::{RunError, Runner, timed};
 use super::table::{Due, EntryId, Shown};
 
@@ -46,8 +46,7 @@ pub(super) async fn run(database: &Arc<WatchedDatabase>) -> bool {
 async fn take_turns(database: &Arc<WatchedDatabase>) -> Option<()> {
     let shared = &database.shared;
     let (copy, held) = (database.open().await?, Arc::clone(database));
-    let holder = Holder::REQUEST.of(database.id);
-    let mut permit = shared.turns.reserve(holder, 1).await;
+    let mut permit = shared.turns.reserve(1).await;
     let begun = tokio::time::Instant::now();
     let first = move || {
         held.table.lock().begin_round();
@@ -65,7 +64,7 @@ async fn take_turns(database: &Arc<WatchedDatabase>) -> Option<()> {
     let mut turn = on_thread(&*shared.threads, first).await??;
     while let Turn::Paused(round) = turn {
         drop(permit);
-        permit = shared.turns.reserve(holder, 1).await;
+        permit = shared.turns.reserve(1).await;
         turn = on_thread(&*shared.threads, || round.turn()).await??;
     }
     Some(())

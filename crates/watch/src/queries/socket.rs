@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
+use tidemark_protocol::failure_texts::needs_interval;
 use tidemark_protocol::live::{ETag, State, Subscription, Update, Watch};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, Position};
@@ -31,7 +32,7 @@ use tokio::time::{Instant, sleep_until};
 use self::bookmarks::Bookmarks;
 use self::interval::{EVERY_MAX, Interval};
 use super::database::{Health, WatchedDatabase};
-use super::query::{Query, needs_interval};
+use super::query::Query;
 use super::table::{Shown, Watcher, includes};
 
 const BEHIND: &str = "this node has not yet reached the state that the client has seen";

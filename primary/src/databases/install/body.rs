@@ -123,7 +123,6 @@ impl Pieces {
 }
 
 /// The body of an image of one page, and of an image of none.
-#[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn sample_bodies() -> Vec<Vec<u8>> {
     let database = LocalId::CATALOGUE;
     let position = tidemark_protocol::Position {

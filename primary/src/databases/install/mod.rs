@@ -46,7 +46,6 @@ mod download;
 mod error;
 mod fetch;
 
-#[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 
 mod serve;

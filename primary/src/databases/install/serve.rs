@@ -20,7 +20,6 @@ use axum::routing::post;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tidemark_consensus::Consensus;
-use tidemark_host::budget::Holder;
 use tidemark_net::{ClusterSecret, unauthorized};
 use tidemark_protocol::{LocalId, Term};
 use tidemark_replication::stream::SourceMessage;
@@ -97,7 +96,7 @@ async fn image(
         return deleted(database);
     }
     let images = &server.databases.context.environment.budget.voter_images;
-    let permit = images.reserve(Holder::BACKGROUND.of(database), 1);
+    let permit = images.reserve(1);
     let Ok(permit) = timeout(PERMIT_WAIT, permit).await else {
         return busy("too many images are on their way");
     };

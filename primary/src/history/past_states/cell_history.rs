@@ -9,10 +9,11 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use tidemark_cells::Voter;
 use tidemark_directory::Directory;
-use tidemark_history::{Archive, Gap, HistoryError, PastState, Peer};
+use tidemark_history::{Archive, Gap, HistoryError, PastState, Peer, StateAtTime};
 use tidemark_host::{Deadline, timestamp};
 use tidemark_moves::past::{CellHistory, End, FoundState, NEWEST_MS, Search, Stay, doubtful_time};
 use tidemark_protocol::catalogue::Origin;
+use tidemark_protocol::clock::ClockStep;
 use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Seq, ShortBookmark};
 
@@ -32,27 +33,13 @@ impl PastStates {
         Err(Failure::unavailable(text).retry_after(BUSY_WAIT))
     }
 
-    /// Fails if a wrong clock may have put a transaction of the stay on the wrong side of `time_ms`.
-    async fn check_recorded_times(
-        &self,
-        stay: &Stay,
-        time_ms: u64,
-        what: &str,
-    ) -> Result<(), Failure> {
+    /// Returns all known steps of the cell's time. Fails while another step may be about to happen.
+    fn clock_steps(&self) -> Result<Vec<ClockStep>, Failure> {
         self.check_clock()?;
-        // In this order, a step that is recorded meanwhile is in one of the two lists.
+        // The clock is read before the catalogue, so a step that is recorded meanwhile is in one of the two lists.
         let mut steps = self.clock.unrecorded_steps(&[]);
         steps.extend(self.catalogue.require()?.clock_steps());
-        let archive = self.archive()?;
-        let clock = Arc::clone(&self.databases.context.environment.clock);
-        let is_doubtful = archive.read(stay.id, move |it| {
-            it.is_doubtful_at(time_ms, &steps, clock.unix_ms())
-        });
-        match is_doubtful.await {
-            Ok(false) => Ok(()),
-            Ok(true) => Err(doubtful_time(stay.uuid, time_ms)),
-            Err(error) => Err(self.failures_of(stay)?.failure(what, error)),
-        }
+        Ok(steps)
     }
 }
 
@@ -117,12 +104,17 @@ impl CellHistory for PastStates {
             (u64::MAX, stay.last())
         };
         let what = format!("the state at {}", timestamp(time_ms.min(archive.now_ms())));
-        if time_ms != NEWEST_MS {
-            self.check_recorded_times(stay, time_ms, &what).await?;
-        }
-        let found = archive.position_at(stay.id, time_ms, since_ms, last).await;
-        let found = found.map_err(|error| failures.failure(&what, error))?;
-        let position = found.map_err(|kept| failures.not_kept(&what, &kept))?;
+        let steps = (time_ms != NEWEST_MS)
+            .then(|| self.clock_steps())
+            .transpose()?;
+        let found = archive
+            .position_at(stay.id, time_ms, since_ms, last, steps)
+            .await;
+        let position = match found.map_err(|error| failures.failure(&what, error))? {
+            StateAtTime::Known(position) => position,
+            StateAtTime::Missing(gap) => return Err(failures.not_kept(&what, &gap)),
+            StateAtTime::Doubtful => return Err(doubtful_time(stay.uuid, time_ms)),
+        };
         if position.seq != Seq::ZERO {
             return Ok(position);
         }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use tidemark_archive::BlockReader;
+use tidemark_catalogue::Catalogue;
 use tidemark_engine::genesis_position;
 use tidemark_history::PastPages;
 use tidemark_host::Deadline;
 use tidemark_moves::past::{Lineage, Next};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Failure, LocalId, Moment, PAGE_SIZE, PageNo, Position, with_causes,
+    DatabaseId, Failure, LocalId, Moment, PAGE_SIZE, PageNo, Position, with_causes,
 };
 use tidemark_watch::changes::past::{
     Blocks, Commit, EmptyState, Following, Pages, Past, PastState, PutPage,

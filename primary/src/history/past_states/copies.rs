@@ -18,12 +18,13 @@ use axum::routing::post;
 use futures_util::stream;
 use http_body_util::BodyExt as _;
 use tidemark_archive::Link;
+use tidemark_catalogue::Catalogue;
 use tidemark_consensus::{MemberStatus, RequestTable};
 use tidemark_host::Deadline;
 use tidemark_net::{PeerClient, PeerRequest};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::contract::LONG_WORK_MAX;
-use tidemark_protocol::{Catalogue, Failure, with_causes};
+use tidemark_protocol::{Failure, with_causes};
 use tokio::time::{sleep, timeout};
 
 use super::PastStates;

@@ -7,12 +7,13 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use tidemark_archive::Stretch;
-use tidemark_cells::answers::AnswerRow;
-use tidemark_cells::{moves_table, text};
+use tidemark_catalogue::answers::AnswerRow;
+use tidemark_catalogue::deletions::Deletion;
+use tidemark_catalogue::{erasures, last_positions, moves, settings};
 use tidemark_engine::genesis_position;
 use tidemark_history::HistoryError;
 use tidemark_host::timestamp;
-use tidemark_protocol::catalogue::{Deletion, Origin};
+use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{DeletedDatabase, Outcome};
 use tidemark_protocol::{
     CatalogueEntry, DatabaseId, Epoch, Failure, LocalId, Position, RequestId, Seq, Statement,
@@ -20,7 +21,7 @@ use tidemark_protocol::{
 use tokio::time::{sleep, timeout};
 
 use super::{PastStates, still_fetching};
-use crate::catalogue::{erasures, last_positions, read_deletions};
+use crate::catalogue::{read_deletions, read_rows};
 
 /// How long to wait until the catalogue lists a database that has files here.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
@@ -79,7 +80,7 @@ impl PastStates {
         let environment = &self.databases.context.environment;
         let now_ms = environment.clock.unix_ms();
         let Some(mut statements) = self.record_deletion(database, now_ms, true) else {
-            return Ok(vec![crate::catalogue::set_size_limit(database, None)]);
+            return Ok(vec![settings::set_size_limit(database, None)]);
         };
         // If the target is lost, this copy can be undeleted, and a retry must not repeat one of its writes.
         if let Some(entry) = self.catalogue.require()?.get(database)
@@ -189,7 +190,8 @@ impl PastStates {
         database: LocalId,
     ) -> Result<Option<(Epoch, Seq)>, Failure> {
         let handle = self.databases.handle(LocalId::CATALOGUE).await?;
-        let ask = move || last_positions::read(handle.database(), database);
+        let ask =
+            move || last_positions::read(database, |query| read_rows(handle.database(), query));
         let recorded = self.databases.context.on_sql_thread(ask).await?;
         recorded.map_err(unreadable)
     }
@@ -297,7 +299,7 @@ impl PastStates {
         deletions.retain(is_meant);
         // A name must not pass to an earlier database because the last one was erased.
         if name.is_none() {
-            let erased = erasures::local_ids(&self.catalogue).await?;
+            let erased = erasures::local_ids(&*self.catalogue).await?;
             deletions.retain(|it| !erased.contains(&it.entry.id));
         }
         deletions.sort_by_key(|it| (it.deleted_ms, it.entry.id.to_bytes()));
@@ -314,7 +316,7 @@ impl PastStates {
 
     /// Looks up a database that a client deleted in this cell.
     pub(crate) async fn deleted_as(&self, uuid: DatabaseId) -> Result<Deletion, Failure> {
-        erasures::refuse_erased(&self.catalogue, uuid).await?;
+        erasures::refuse_erased(&*self.catalogue, uuid).await?;
         let is_meant = |it: &Deletion| it.entry.uuid == uuid && it.entry.hidden().is_none();
         let first = LocalId::first(uuid);
         let recorded = self.recorded(Some(first)).await?;
@@ -354,9 +356,7 @@ impl PastStates {
     }
 
     pub(super) async fn is_left_by_move(&self, database: LocalId) -> Result<bool, Failure> {
-        let left = "source = ?1 AND +state = 'given' OR target = ?1 AND +state = 'dropped'";
-        let row = moves_table::newest(&*self.catalogue, left, text(database));
-        Ok(row.await?.is_some())
+        moves::is_left_behind(&*self.catalogue, database).await
     }
 
     /// Returns the end of a database's history, if it has one.

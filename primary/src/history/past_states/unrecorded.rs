@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 
 use tidemark_archive::{ArchiveError, Found, History};
+use tidemark_catalogue::Catalogue;
+use tidemark_catalogue::deletions::Deletion;
 use tidemark_history::HistoryError;
-use tidemark_protocol::catalogue::Deletion;
-use tidemark_protocol::{Catalogue, Failure, FailureKind, LocalId, Position, Seq};
+use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Seq};
 
 use super::PastStates;
 use super::deleted::unreadable;

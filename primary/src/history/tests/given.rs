@@ -1,8 +1,9 @@
 //! The history of a copy that was given to another cell.
 
-use tidemark_cells::{Voter, statement, text};
+use tidemark_catalogue::deletions::Deletion;
+use tidemark_catalogue::{Tables, statement, text};
 use tidemark_moves::past::{CellHistory, End, Stay};
-use tidemark_protocol::catalogue::{Deletion, Hidden};
+use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{LocalId, Statement};
 
@@ -29,7 +30,7 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
     drop(handle);
 
     let commit = async |statements: Vec<Statement>| {
-        let written = Voter::write(
+        let written = Tables::write(
             &*primary.catalogue,
             term,
             LocalId::CATALOGUE,

@@ -16,7 +16,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tidemark_archive::Link;
 use tidemark_consensus::{Command, Proposed, Refusal};
-use tidemark_host::budget::Holder;
 use tidemark_protocol::Failure;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -34,7 +33,7 @@ impl Leader<'_> {
     /// Returns false if too few other voters could make a copy, or if a member has gone back to an older program.
     pub(super) async fn copy_everywhere(&self, link: Link) -> Result<bool, Failure> {
         let copies = &self.context.environment.budget.branch_copies;
-        let _permit = copies.reserve(Holder::REQUEST, 1).await;
+        let _permit = copies.reserve(1).await;
         let (members, clock_ms, begun) = (self.consensus.members(), self.now_ms(), Instant::now());
         let voters = members.members.iter().filter(|it| it.voter).count();
         // During a change there are two majorities.

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidemark_catalogue::erasures::{Record, State};
 use tidemark_protocol::DatabaseId;
 use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase};
-
-use crate::catalogue::erasures::{Record, State};
 
 type Uuids = BTreeSet<DatabaseId>;
 

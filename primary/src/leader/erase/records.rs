@@ -2,15 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemark_cells::Voter as _;
-use tidemark_cells::moves_table::{self, RowState};
+use tidemark_catalogue::erasures::{self, Record, State};
+use tidemark_catalogue::moves::{self, RowState};
+use tidemark_catalogue::settings;
 use tidemark_moves::past::CellHistory as _;
 use tidemark_protocol::attributes::Attributes;
-use tidemark_protocol::catalogue::ATTRIBUTES;
-use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, LocalId, Moment, Value};
+use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, LocalId, Moment};
 
-use crate::catalogue::erasures::{self, Record, State};
-use crate::catalogue::{statement, text};
 use crate::leader::Leader;
 
 type Records = BTreeMap<LocalId, Record>;
@@ -23,7 +21,7 @@ impl Leader<'_> {
         }
         let mut records = self.listed_and_deleted().await?;
         let key = uuid.map_or_else(|| name_or_id.to_owned(), |it| it.to_string());
-        let erased = erasures::mentioning(&self.catalogue, &key).await?;
+        let erased = erasures::mentioning(&*self.catalogue, &key).await?;
         records.extend(erased.into_iter().map(|it| (it.id, it)));
         records.retain(|_, it| (it.name == key || Some(it.uuid) == uuid) && !it.id.is_internal());
         if !records.is_empty() {
@@ -54,7 +52,7 @@ impl Leader<'_> {
     ) -> Result<Vec<Record>, Failure> {
         let mut records = self.listed_and_deleted().await?;
         for uuid in uuids {
-            for row in moves_table::select(&*self.catalogue, "uuid = ?", [text(uuid)]).await? {
+            for row in moves::of_database(&*self.catalogue, *uuid).await? {
                 let id = match row.state {
                     RowState::Leaving | RowState::Given | RowState::Refused => row.source,
                     RowState::Copying | RowState::Open | RowState::Done | RowState::Dropped => {
@@ -64,14 +62,15 @@ impl Leader<'_> {
                 let copy = || Record::new(id, row.uuid, &row.name, &Attributes::default());
                 records.entry(id).or_insert_with(copy);
             }
-            for (id, attributes) in self.attributes_mentioning(*uuid).await? {
+            for (id, attributes) in settings::attributes_mentioning(&*self.catalogue, *uuid).await?
+            {
                 // The creation of this copy has failed, perhaps after it had its content.
                 let unnamed = || Record::new(id, id.uuid_if_first(), "", &attributes);
                 records.entry(id).or_insert_with(unnamed);
             }
         }
         for uuid in uuids {
-            let erased = erasures::mentioning(&self.catalogue, &uuid.to_string()).await?;
+            let erased = erasures::mentioning(&*self.catalogue, &uuid.to_string()).await?;
             records.extend(erased.into_iter().map(|it| (it.id, it)));
         }
         let is_meant = |it: &Record| {
@@ -119,26 +118,6 @@ impl Leader<'_> {
             }
         }
         Ok(records)
-    }
-
-    async fn attributes_mentioning(
-        &self,
-        uuid: DatabaseId,
-    ) -> Result<Vec<(LocalId, Attributes)>, Failure> {
-        let sql = "SELECT key, value FROM settings WHERE key >= 'attributes/' AND key < 'attributes0' AND instr(value, ?)";
-        let rows = self
-            .catalogue
-            .read(LocalId::CATALOGUE, statement(sql, [text(uuid)]));
-        let parse = |row: &Vec<Value>| {
-            let [Value::Text(key), Value::Text(json)] = row.as_slice() else {
-                return None;
-            };
-            key.strip_prefix(ATTRIBUTES)?
-                .parse()
-                .ok()
-                .zip(serde_json::from_str(json).ok())
-        };
-        Ok(rows.await?.iter().filter_map(parse).collect())
     }
 }
 

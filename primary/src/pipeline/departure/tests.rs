@@ -5,7 +5,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use tidemark_cells::answers;
+use tidemark_catalogue::{answers, statement, text};
 use tidemark_consensus::{RequestTable, RestoredRequests};
 use tidemark_host::{Deadline, TempDir};
 use tidemark_protocol::catalogue::Hidden;
@@ -15,7 +15,6 @@ use tidemark_protocol::{CellId, Failure, FailureKind, Operation, RequestId, Seq}
 
 use super::*;
 use crate::calls::Operations;
-use crate::catalogue::{statement, text};
 use crate::testing::{
     DEADLINE, INSERT, TABLE, Ticking, database, request, serving_after, start_by,
     start_with_database, write,

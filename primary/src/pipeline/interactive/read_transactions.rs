@@ -226,7 +226,7 @@ impl ReadTransactions {
             ))
         })?;
         let pool = &database.budget().pinned_readers;
-        let of_node = pool.try_reserve(Holder::REQUEST.of(database.id()), 1);
+        let of_node = pool.try_reserve(Holder::of(database.id()), 1);
         let of_node = of_node.ok_or_else(|| {
             let max = pool.size();
             busy(format!(

@@ -75,7 +75,7 @@ impl Applier {
         } else {
             copy.touch();
         }
-        let reserve = |_| budget.reserve_to_open_for_commit(Holder::COMMIT.of(self.id));
+        let reserve = |_| budget.reserve_to_open_for_commit(Holder::of(self.id));
         let files = self.asleep.and_then(reserve);
         if !self.wake(copy) {
             return;

@@ -12,7 +12,7 @@ async fn db(node: &Node, words: &str) -> String {
 #[tokio::test]
 async fn database_that_gets_into_a_cell_without_a_backup_is_warned_of() {
     const WARNING: &str = "cell 1 has no backup";
-    let mut cluster = Cells::start(PROGRAM, &[]).await;
+    let mut cluster = Cells::start(node_program(), &[]).await;
     let store = |name| format!("--backup=file://{}/{name}", cluster.directory().display());
     let (of_home, of_other) = (store("home"), store("other"));
     cluster.add_cell("ENAM", 1, &[&of_home]).await;
@@ -51,7 +51,7 @@ async fn database_that_gets_into_a_cell_without_a_backup_is_warned_of() {
 
 #[tokio::test]
 async fn verify_checks_every_cell_or_fails() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     create(&cluster, "patients", 1).await;
     let words = ["verify", "--url", &cluster.voters[0][0].url()];
     let said = tidemark(&words).await.expect("both cells answer");
@@ -67,7 +67,7 @@ async fn verify_checks_every_cell_or_fails() {
 
 #[tokio::test]
 async fn verify_of_one_cell_fails_without_its_leader() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1)]).await;
     cluster.add_replica("WEUR", 0, &[]).await;
     let (voter, replica) = (cluster.voters[0][0].url(), cluster.replicas[0].url());
     let words = ["verify", "--url", &replica];
@@ -81,7 +81,7 @@ async fn verify_of_one_cell_fails_without_its_leader() {
 
 #[tokio::test]
 async fn recovery_calls_only_the_database_unlisted_that_did_not_come_back() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let back = create(&cluster, "back", 0).await;
     let away = create(&cluster, "away", 0).await;
     for cell in [1, 0, 1, 0] {

@@ -8,7 +8,7 @@ use tidemark_tests::Point;
 use tidemark_tests::{Cells, Node, wait};
 
 use super::{assert_says, at_rest, cells, check, create, delete, interrupt, send, tidemark, write};
-use crate::PROGRAM;
+use crate::node_program;
 
 pub(super) const CELLS: [(&str, usize); 3] = [("ENAM", 1), ("WEUR", 1), ("APAC", 1)];
 
@@ -96,7 +96,7 @@ async fn dies_moving(cluster: &mut Cells, (from, to): (usize, usize), name: &'st
 
 #[tokio::test]
 async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
-    let mut cluster = Cells::start(PROGRAM, &CELLS).await;
+    let mut cluster = Cells::start(node_program(), &CELLS).await;
     let api = cluster.api(0).await;
     for name in ["kept", "given", "onward", "ended", "deleted"] {
         create(&cluster, name, 1).await;
@@ -209,7 +209,7 @@ async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
 #[tokio::test(flavor = "multi_thread")]
 async fn write_from_before_a_move_counts_once_after_the_target_is_recovered() {
     let runs = [true, false].map(async |has_log| {
-        let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+        let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
         create(&cluster, "shop", 0).await;
         let api = cluster.api(0).await;
         let insert = || {
@@ -242,7 +242,7 @@ async fn write_from_before_a_move_counts_once_after_the_target_is_recovered() {
 
 #[tokio::test]
 async fn second_recovery_names_a_database_that_the_first_has_lost_and_frees_its_name() {
-    let mut cluster = Cells::start(PROGRAM, &CELLS).await;
+    let mut cluster = Cells::start(node_program(), &CELLS).await;
     let uuid = create(&cluster, "shop", 0).await;
     let backups = [
         back_up(&mut cluster, 0).await,
@@ -272,7 +272,7 @@ async fn cell_that_is_lost_during_a_move_leaves_one_owner() {
         ((0, 1), "moves::after_open", 1),
     ];
     let runs = cases.map(async |(way, point, owner)| {
-        let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+        let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
         create(&cluster, "shop", way.0).await;
         dies_moving(&mut cluster, way, point).await;
         let disk = cluster.voters[1][0].data();
@@ -289,7 +289,7 @@ async fn cell_that_is_lost_during_a_move_leaves_one_owner() {
 #[tokio::test]
 async fn recovered_home_learns_names_cells_and_revocations_again() {
     const REVOKED: &str = "/tidemark/v1/tokens/revoked";
-    let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+    let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
     for (name, cell) in [("kept", 0), ("given", 0), ("deleted", 1)] {
         create(&cluster, name, cell).await;
     }
@@ -342,7 +342,7 @@ async fn recovered_home_learns_names_cells_and_revocations_again() {
 
 #[tokio::test]
 async fn all_cells_are_recovered_from_backups_of_different_ages_and_a_replica() {
-    let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+    let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
     for (name, cell) in [("near", 0), ("given", 0), ("far", 1)] {
         create(&cluster, name, cell).await;
     }
@@ -389,7 +389,7 @@ async fn all_cells_are_recovered_from_backups_of_different_ages_and_a_replica() 
 
 #[tokio::test]
 async fn cell_without_a_backup_is_given_up() {
-    let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+    let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
     create(&cluster, "own", 1).await;
     create(&cluster, "shop", 0).await;
     let received = create(&cluster, "received", 0).await;
@@ -419,7 +419,7 @@ async fn cell_without_a_backup_is_given_up() {
 
 #[tokio::test]
 async fn recovered_home_gives_up_a_lost_cell_that_is_newer_than_its_backup() {
-    let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+    let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
     create(&cluster, "shop", 0).await;
     let backup = back_up(&mut cluster, 0).await;
     cluster.add_cell("APAC", 1, &[]).await;

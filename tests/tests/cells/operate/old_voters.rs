@@ -10,7 +10,7 @@ use tidemark_tests::{Cells, Node, wait};
 
 use super::lost::{CELLS, back_up, recover, rejoin};
 use super::{assert_says, at_rest, cells, check, create, delete, write};
-use crate::PROGRAM;
+use crate::node_program;
 
 const WRITE: &str = "UPDATE t SET n = n + 1";
 const REPLACED: &str = "was recovered on other nodes";
@@ -66,7 +66,7 @@ async fn replace(cluster: &mut Cells, cell: usize, disk: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn old_voter_asks_before_its_first_write_and_remembers_the_answer() {
     let runs = [0, 1].map(async |cell| {
-        let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], FAR).await;
+        let mut cluster = Cells::apart(node_program(), &CELLS[..2], FAR).await;
         create(&cluster, "shop", cell).await;
         cluster.kill_cell(cell);
         let disk = cluster.voters[cell][0].data();
@@ -84,7 +84,7 @@ async fn old_voter_asks_before_its_first_write_and_remembers_the_answer() {
 
 #[tokio::test]
 async fn old_voters_of_three_learn_from_a_third_cell_and_drop_their_replica() {
-    let mut cluster = Cells::start(PROGRAM, &[CELLS[0], (CELLS[1].0, 3), CELLS[2]]).await;
+    let mut cluster = Cells::start(node_program(), &[CELLS[0], (CELLS[1].0, 3), CELLS[2]]).await;
     create(&cluster, "shop", 1).await;
     cluster.add_replica("OC", 1, &[]).await;
     cluster.kill_cell(1);
@@ -106,7 +106,7 @@ async fn old_voters_of_three_learn_from_a_third_cell_and_drop_their_replica() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_leader_that_reaches_no_other_cell_learns_from_its_follower() {
-    let mut cluster = Cells::start(PROGRAM, &[CELLS[0], (CELLS[1].0, 3)]).await;
+    let mut cluster = Cells::start(node_program(), &[CELLS[0], (CELLS[1].0, 3)]).await;
     // The second voter lacks the database, so it cannot be elected beside the first.
     cluster.voters[1][1].kill();
     cluster.leader(1).await;
@@ -128,7 +128,7 @@ async fn old_leader_that_reaches_no_other_cell_learns_from_its_follower() {
 
 #[tokio::test]
 async fn paused_voter_asks_before_it_answers_the_requests_that_waited() {
-    let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], FAR).await;
+    let mut cluster = Cells::apart(node_program(), &CELLS[..2], FAR).await;
     create(&cluster, "shop", 1).await;
     let backup = back_up(&mut cluster, 1).await;
     cluster.voters[1][0].freeze();
@@ -139,7 +139,7 @@ async fn paused_voter_asks_before_it_answers_the_requests_that_waited() {
 
 #[tokio::test]
 async fn old_voter_that_nobody_reaches_has_stopped_when_the_rejoin_ends() {
-    let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], FAR).await;
+    let mut cluster = Cells::apart(node_program(), &CELLS[..2], FAR).await;
     create(&cluster, "shop", 1).await;
     let backup = back_up(&mut cluster, 1).await;
     cluster.relays[1][0].cut_both();
@@ -149,7 +149,7 @@ async fn old_voter_that_nobody_reaches_has_stopped_when_the_rejoin_ends() {
 
 #[tokio::test]
 async fn cell_that_is_cut_off_starts_and_keeps_asking() {
-    let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], Duration::ZERO).await;
+    let mut cluster = Cells::apart(node_program(), &CELLS[..2], Duration::ZERO).await;
     create(&cluster, "shop", 0).await;
     cluster.relays.iter().flatten().for_each(|it| it.cut_both());
     let backup = back_up(&mut cluster, 0).await;
@@ -166,7 +166,7 @@ async fn cell_that_is_cut_off_starts_and_keeps_asking() {
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_from_before_a_move_makes_no_second_owner() {
     let runs = [0, 1].map(async |cell| {
-        let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+        let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
         create(&cluster, "shop", cell).await;
         create(&cluster, "kept", cell).await;
         let other = back_up(&mut cluster, cell).await;
@@ -192,7 +192,7 @@ async fn disk_from_before_a_move_makes_no_second_owner() {
 
 #[tokio::test]
 async fn disk_from_before_an_arrival_is_found_after_the_source_has_restarted() {
-    let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+    let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
     create(&cluster, "shop", 0).await;
     create(&cluster, "kept", 1).await;
     let old = back_up(&mut cluster, 1).await;
@@ -207,7 +207,7 @@ async fn disk_from_before_an_arrival_is_found_after_the_source_has_restarted() {
 
 #[tokio::test]
 async fn disk_from_before_a_deletion_is_found_by_the_position_of_its_catalogue() {
-    let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+    let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
     create(&cluster, "shop", 1).await;
     let old = back_up(&mut cluster, 1).await;
     delete(&cluster.api(1).await, "shop").await;
@@ -222,7 +222,7 @@ async fn disk_from_before_a_deletion_is_found_by_the_position_of_its_catalogue()
 
 #[tokio::test]
 async fn home_on_a_disk_from_before_the_second_cell_stops() {
-    let mut cluster = Cells::start(PROGRAM, &CELLS[..1]).await;
+    let mut cluster = Cells::start(node_program(), &CELLS[..1]).await;
     create(&cluster, "shop", 0).await;
     let old = back_up(&mut cluster, 0).await;
     cluster.add_cell("WEUR", 1, &[]).await;
@@ -235,7 +235,7 @@ async fn home_on_a_disk_from_before_the_second_cell_stops() {
 
 #[tokio::test]
 async fn removed_cell_asks_before_its_first_write() {
-    let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], FAR).await;
+    let mut cluster = Cells::apart(node_program(), &CELLS[..2], FAR).await;
     create(&cluster, "shop", 1).await;
     cluster.kill_cell(1);
     let report = cells(&cluster.voters[0][0], "remove 1 --lost").await;

@@ -5,12 +5,12 @@ use tidemark_tests::{Api, Cells};
 
 use super::lost::{CELLS, back_up};
 use super::{assert_says, at_rest, cells, check, create, delete, send, tidemark, write};
-use crate::PROGRAM;
+use crate::node_program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rehearsal_serves_its_cell_alone_whatever_its_flags() {
     let runs = [0, 1].map(async |cell| {
-        let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+        let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
         create(&cluster, "far", 1 - cell).await;
         create(&cluster, "left", cell).await;
         create(&cluster, "shop", 1 - cell).await;

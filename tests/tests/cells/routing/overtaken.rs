@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tidemark_deploy::{Link, Relay};
 use tidemark_tests::{Api, Cells, Reply, TransferTool, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
 /// While the table has one row, this delays the next statement of its request.
@@ -69,7 +69,7 @@ async fn overtake(api: &Api, between: impl Future<Output = ()>) -> Reply {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_of_a_text_that_a_move_split_counts_once() {
-    let cells = Cells::start(PROGRAM, TWO).await;
+    let cells = Cells::start(node_program(), TWO).await;
     create(&cells, 0).await;
     let api = cells.api(0).await;
     let reply = overtake(&api, cells.move_to("shop", 1)).await;
@@ -80,7 +80,7 @@ async fn retry_of_a_text_that_a_move_split_counts_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rest_of_a_request_does_not_reach_a_new_database_of_the_name() {
-    let cells = Cells::start(PROGRAM, TWO).await;
+    let cells = Cells::start(node_program(), TWO).await;
     create(&cells, 0).await;
     let api = cells.api(0).await;
     let replace = async {
@@ -93,7 +93,7 @@ async fn rest_of_a_request_does_not_reach_a_new_database_of_the_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn request_from_before_the_second_cell_follows_its_database() {
-    let mut cells = Cells::start(PROGRAM, &TWO[..1]).await;
+    let mut cells = Cells::start(node_program(), &TWO[..1]).await;
     create(&cells, 0).await;
     let api = cells.api(0).await;
     api.query("shop", "INSERT INTO t VALUES(1)").ok().await;
@@ -111,7 +111,7 @@ async fn request_from_before_the_second_cell_follows_its_database() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn home_on_an_empty_disk_does_not_deny_a_database() {
-    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let mut cells = Cells::start(node_program(), TWO).await;
     create(&cells, 0).await;
     cells.kill_cell(0);
     std::fs::remove_dir_all(cells.voters[0][0].data()).expect("lose the disk");
@@ -128,7 +128,7 @@ async fn home_on_an_empty_disk_does_not_deny_a_database() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_pointer_does_not_deny_a_database_while_the_home_is_away() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1), ("APAC", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1), ("APAC", 1)]).await;
     create(&cells, 2).await;
     cells.move_to("shop", 1).await;
     let api = cells.api(1).await;
@@ -145,7 +145,7 @@ async fn old_pointer_does_not_deny_a_database_while_the_home_is_away() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_with_the_deleted_database_does_not_hide_a_write_to_the_new_one() {
-    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let mut cells = Cells::start(node_program(), TWO).await;
     create(&cells, 0).await;
     // The child forwards to the leaders, while its stream from the parent stands still.
     cells.add_replica("ENAM", 0, &[]).await;
@@ -184,7 +184,7 @@ async fn replica_with_the_deleted_database_does_not_hide_a_write_to_the_new_one(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn import_says_that_a_move_has_lost_its_upload() {
-    let cells = Cells::start(PROGRAM, TWO).await;
+    let cells = Cells::start(node_program(), TWO).await;
     create(&cells, 0).await;
     let (node, file) = (&cells.voters[0][0], "INSERT INTO t VALUES(1)");
     let (api, tool) = (node.api(), TransferTool::at(node));

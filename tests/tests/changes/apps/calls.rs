@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Issuer, Reply, Seed, rounds, wait};
+use tidemark_tests::{Description, Issuer, Operation, Reply, Seed, rounds, wait};
 use tokio::time::timeout;
 
 use super::{STATEMENTS, Site, call, outcome, try_call};
@@ -122,7 +122,7 @@ async fn users_token_opens_no_other_route_and_no_past_state() {
         "{secret}",
     ];
     let mut refused = 0;
-    for (method, path) in tidemark_gateway::routes() {
+    for Operation { method, path, .. } in Description::of_this_build().operations() {
         if path.starts_with("/tidemark/v1/apps/")
             || needs_no_token.iter().any(|end| path.ends_with(end))
         {

@@ -3,18 +3,17 @@
 use futures_util::{SinkExt, StreamExt};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_gateway::{Claims, QueryClaim};
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::headers::SERVED_BY;
-use tidemark_tests::{Issuer, Node, Point, QueryTokens, wait};
+use tidemark_tests::{Claims, Issuer, Node, Point, QueryClaim, QueryTokens, wait};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
 use super::{STATEMENTS, Site, call, outcome};
-use crate::PROGRAM;
+use crate::node_program;
 
 pub(super) struct Socket(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
@@ -281,7 +280,7 @@ async fn watches_of_a_user_are_bounded_over_all_sockets_and_end_with_their_app()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_for_one_query_is_renewed_only_by_one_for_the_same_query() {
-    let tokens = QueryTokens::start(PROGRAM, &[]).await;
+    let tokens = QueryTokens::start(node_program(), &[]).await;
     let expiry = in_seconds(10);
     let claim = QueryClaim::new(tokens.uuid.parse().unwrap(), QueryTokens::SQL);
     let short = tokens.key.sign_query(

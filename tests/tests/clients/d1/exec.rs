@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tidemark_tests::{Cluster, free_ports};
 
 use super::worker::{WORKERD, Worker};
-use crate::{PROGRAM, npm};
+use crate::{node_program, npm};
 
 const WORKER: &str = r#"
 export default {
@@ -43,7 +43,7 @@ async fn exec_names_the_line_that_failed_and_undoes_those_before() {
     let Some(workerd) = npm::workerd(WORKERD).await else {
         return;
     };
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     cluster.primary.api().create("lines").await;
     let directory = tempfile::tempdir().expect("make a temporary directory");
     let home = directory.path();

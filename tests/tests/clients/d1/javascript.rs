@@ -15,7 +15,7 @@ use tidemark_tests::{Authority, Cluster, Node, Place, program, wait};
 
 use super::worker::{WORKERD, Worker};
 use crate::npm_project::{NpmProject, copy, sources};
-use crate::{PROGRAM, npm};
+use crate::{node_program, npm};
 
 /// Where the sources are.
 const SOURCES: &str = "client/js";
@@ -111,10 +111,15 @@ async fn the_javascript_package_is_a_d1_database_for_programs_and_drivers() {
         return;
     };
     let place = Place::at("APAC", Duration::from_millis(20));
-    let cluster = Cluster::start(PROGRAM, &[place]).await;
+    let cluster = Cluster::start(node_program(), &[place]).await;
     let files = tempfile::tempdir().expect("a directory");
     let authority = Authority::found(files.path());
-    let mut untrusted = Node::new("untrusted", PROGRAM.as_ref(), files.path(), Vec::new());
+    let mut untrusted = Node::new(
+        "untrusted",
+        node_program().as_ref(),
+        files.path(),
+        Vec::new(),
+    );
     untrusted.secure(vec!["primary".to_owned()], authority.roots());
     untrusted.add_arguments(authority.words());
     untrusted.start();

@@ -22,7 +22,7 @@ use self::bundled::Bundled;
 use self::corpus::{Corpus, Request};
 use self::document::{Document, Found};
 use super::worker::WORKERD;
-use crate::{PROGRAM, npm};
+use crate::{node_program, npm};
 
 /// What either side answers.
 async fn ask(api: &Api, database: &str, request: &Request) -> Value {
@@ -40,7 +40,7 @@ async fn answers_are_those_of_the_bundled_d1_but_for_what_is_listed() {
     };
     let corpus = Corpus::read();
     let bundled = Bundled::start(&workerd, &corpus).await;
-    let cluster = Cluster::with_flags(PROGRAM, &[], &["--sql-limits", "d1"]).await;
+    let cluster = Cluster::with_flags(node_program(), &[], &["--sql-limits", "d1"]).await;
     let tidemark = cluster.primary.api();
 
     let mut found = Found::default();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidemark_tests::{Cell, program, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Longest that a script may take, on a busy machine.
 const SCRIPT_WAIT: Duration = Duration::from_secs(120);
@@ -19,7 +19,7 @@ pub(super) fn script(name: &str) -> PathBuf {
 
 /// Runs a script at a voter that does not lead, by the settings that the libraries read.
 pub(super) async fn works(command: &mut Command) {
-    let cell = Cell::start(PROGRAM).await;
+    let cell = Cell::start(node_program()).await;
     let follower = (cell.leader().await + 1) % cell.voters.len();
     let api = format!("{}/client/v4", cell.voters[follower].url());
     command

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tidemark_tests::program::Group;
 use tidemark_tests::{Api, Cluster, Place, Reply, free_ports, wait};
 
-use crate::{PROGRAM, npm};
+use crate::{node_program, npm};
 
 pub(crate) const WORKERD: &str = "1.20261117.1";
 /// The database that the configuration names.
@@ -124,7 +124,7 @@ async fn worker_reads_its_own_writes_at_a_replica() {
         Place::at("APAC", Duration::from_millis(60)),
         Place::at("WEUR", Duration::from_millis(20)),
     ];
-    let cluster = Cluster::start(PROGRAM, &places).await;
+    let cluster = Cluster::start(node_program(), &places).await;
     cluster.primary.api().create(DATABASE).await;
     let schema = "CREATE TABLE customers (id INTEGER PRIMARY KEY, name TEXT NOT NULL, city TEXT, joined TEXT)";
     cluster.primary.api().query(DATABASE, schema).ok().await;

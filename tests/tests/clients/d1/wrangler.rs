@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tidemark_tests::program::{self, Ran};
 use tidemark_tests::{Cell, Cluster, Place, sqlite3, wait};
 
-use crate::{PROGRAM, npm};
+use crate::{node_program, npm};
 
 const WRANGLER: &str = "4.164.0";
 /// Longest that one command may take, on a busy machine.
@@ -113,7 +113,7 @@ impl Wrangler {
 
     /// Runs `tidemark migrations` in the same project, against the same node.
     async fn tidemark(&self, words: &[&str]) -> String {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(node_program());
         command
             .arg("migrations")
             .args(words)
@@ -136,7 +136,11 @@ impl Wrangler {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrangler_makes_asks_migrates_and_deletes_a_database() {
-    let cluster = Cluster::start(PROGRAM, &[Place::at("APAC", Duration::from_millis(20))]).await;
+    let cluster = Cluster::start(
+        node_program(),
+        &[Place::at("APAC", Duration::from_millis(20))],
+    )
+    .await;
     // The farthest node: what it cannot do itself it hands on.
     let Some(wrangler) = Wrangler::at(&cluster.replicas[0]).await else {
         return;
@@ -277,7 +281,7 @@ COMMIT;
 /// Import and export go through the node that leads, whichever was asked: links lead back to the one that the client knows.
 #[tokio::test(flavor = "multi_thread")]
 async fn wrangler_imports_and_exports_files_at_any_node_of_a_cell() {
-    let cell = Cell::start(PROGRAM).await;
+    let cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     let follower = &cell.voters[(leader + 1) % cell.voters.len()];
     let Some(at_follower) = Wrangler::at(follower).await else {
@@ -353,7 +357,7 @@ async fn fails_whole(wrangler: &Wrangler) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrangler_finds_its_account_by_itself() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let Some(mut wrangler) = Wrangler::at(&cluster.primary).await else {
         return;
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidemark_tests::{Cell, program, wait};
 
-use crate::{PROGRAM, npm, python};
+use crate::{node_program, npm, python};
 
 /// npm's `@libsql/client`.
 pub(super) const TYPESCRIPT: &str = "0.18.0";
@@ -21,7 +21,7 @@ pub(super) fn script(name: &str) -> PathBuf {
 
 /// Runs a script with the URL of each node as an argument.
 async fn works(command: &mut Command) -> Cell {
-    let cell = Cell::start(PROGRAM).await;
+    let cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     let follower = (leader + 1) % cell.voters.len();
     cell.voters[leader].api().create("shop").await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidemark_tests::{Cell, Layout, Node, program};
 
 use super::clients::{SCRIPT_WAIT, TYPESCRIPT, script};
-use crate::{PROGRAM, npm};
+use crate::{node_program, npm};
 
 /// A program that keeps a replica, and the folder that the replica's file is in.
 pub(crate) struct Replica {
@@ -77,7 +77,7 @@ pub(crate) async fn follows_writes_restores_and_restarts(replica: &Replica) {
         replicas: 0,
         relays: false,
     };
-    let mut cell = Cell::of(PROGRAM, alone).await;
+    let mut cell = Cell::of(node_program(), alone).await;
     fill(&cell.voters[0]).await;
     let steps = [
         "late", "write", "change", "late", "restore", "shrink", "change", "late",
@@ -105,7 +105,7 @@ async fn embedded_replica_follows_the_next_leader_from_any_node() {
 }
 
 pub(crate) async fn follows_the_next_leader_from_any_node(replica: &Replica) {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     fill(&cell.voters[leader]).await;
     replica

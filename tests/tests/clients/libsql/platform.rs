@@ -5,7 +5,7 @@ use std::process::Command;
 use tidemark_tests::{Authority, Node, program};
 
 use super::clients::{SCRIPT_WAIT, TYPESCRIPT, script};
-use crate::{PROGRAM, npm};
+use crate::{node_program, npm};
 
 /// npm's `@tursodatabase/api`.
 const PLATFORM: &str = "2.0.5";
@@ -20,7 +20,7 @@ async fn tursos_package_manages_databases_and_tokens_over_tls() {
     let files = tempfile::tempdir().expect("a directory");
     let path = |name: &str| files.path().join(name).display().to_string();
     let (key, public) = (path("minting.key"), path("token-keys.pem"));
-    let mut making = Command::new(PROGRAM);
+    let mut making = Command::new(node_program());
     making.args(["token", "key", "--out", &key]);
     let made = program::run(&mut making, SCRIPT_WAIT).await;
     let made = made.expect("make a key");
@@ -28,7 +28,7 @@ async fn tursos_package_manages_databases_and_tokens_over_tls() {
     std::fs::write(&public, made.out).expect("write the key");
 
     let authority = Authority::found(files.path());
-    let mut primary = Node::new("primary", PROGRAM.as_ref(), files.path(), Vec::new());
+    let mut primary = Node::new("primary", node_program().as_ref(), files.path(), Vec::new());
     primary.secure(vec!["primary".to_owned()], authority.roots());
     primary.add_arguments(authority.words());
     let words = ["--token-key-file", &public, "--token-signing-key", &key];
@@ -40,7 +40,7 @@ async fn tursos_package_manages_databases_and_tokens_over_tls() {
     command
         .arg(script("platform.mjs"))
         .args([platform, client])
-        .args([PROGRAM, &primary.url(), &key])
+        .args([node_program(), &primary.url(), &key])
         .env("NODE_EXTRA_CA_CERTS", authority.roots());
     let ran = program::run(&mut command, SCRIPT_WAIT).await;
     let ran = ran.expect("run the script");

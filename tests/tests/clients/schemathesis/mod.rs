@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidemark_tests::{Cluster, Node, Place, Seed, program, rounds};
 
-use crate::{PROGRAM, python};
+use crate::{node_program, python};
 
 /// Seed of the run that is the same every time.
 const FIXED_SEED: u64 = 1;
@@ -86,7 +86,7 @@ async fn search(node: &Node, seed: u64, phases: &str, config: &str, more: &[&str
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_answer_is_a_fault_or_undescribed() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     cluster.primary.api().create("shop").await;
     let phases = "examples,coverage,fuzzing";
     search(&cluster.primary, FIXED_SEED, phases, CONFIG, &[]).await;
@@ -96,7 +96,7 @@ async fn no_answer_is_a_fault_or_undescribed() {
 /// At a replica, which answers and passes on, and on a database that stays.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_answer_of_a_replica_is_a_fault_or_undescribed() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     cluster.primary.api().create("shop").await;
     // The tool knows 32 bits.
     let seed = u64::from(Seed::of("schemathesis").stream(0).u32(..));

@@ -11,7 +11,7 @@ use tidemark_tests::{Cluster, Place, Seed};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const LIMIT: u32 = 100;
 const WINDOW: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ async fn cluster() -> Cluster {
         Place::near("WEUR"),
         Place::at("APAC", Duration::from_millis(15)),
     ];
-    Cluster::start(PROGRAM, &places).await
+    Cluster::start(node_program(), &places).await
 }
 
 /// A limiter at each node, counting by these clocks.

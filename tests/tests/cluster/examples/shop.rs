@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Of the goods in its `schema.sql`.
 const TIDE_TABLE: u32 = 1;
@@ -37,7 +37,7 @@ async fn start() -> (Cluster, Vec<String>) {
         Place::near("WEUR"),
         Place::at("OC", Duration::from_millis(30)),
     ];
-    let cluster = Cluster::start(PROGRAM, &places).await;
+    let cluster = Cluster::start(node_program(), &places).await;
     let shops = shops(&cluster).await;
     (cluster, shops)
 }

@@ -159,7 +159,7 @@ async fn a_transaction_that_begins_too_late_is_busy() {
         replicas: 0,
         relays: true,
     };
-    let cell = Cell::of(crate::PROGRAM, layout).await;
+    let cell = Cell::of(crate::node_program(), layout).await;
     let leader = cell.leader().await;
     let node = &cell.voters[leader];
     node.api().create("shop").await;

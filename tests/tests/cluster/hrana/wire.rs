@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cell, Node, Reply};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 pub(super) async fn post(node: &Node, path: &str, headers: &[(&str, &str)], body: &Value) -> Reply {
     // What comes of a URL with a slash too many or too few is not described.
@@ -35,7 +35,7 @@ pub(super) fn value(answer: &Value, at: usize) -> &Value {
 }
 
 pub(super) async fn with_shop() -> (Cell, usize) {
-    let cell = Cell::start(PROGRAM).await;
+    let cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();
     api.create("shop").await;

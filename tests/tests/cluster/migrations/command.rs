@@ -9,7 +9,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use tidemark_tests::{Cluster, Node};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const INIT: &str = "\u{feff}CREATE TABLE users (id INTEGER PRIMARY KEY);\r
     CREATE TABLE posts (id INTEGER PRIMARY KEY);\r
@@ -25,7 +25,7 @@ struct Project<'a> {
 impl Project<'_> {
     /// Returns whether the command succeeded, and all that it printed.
     async fn run(&self, line: &str) -> (bool, String) {
-        let mut command = tokio::process::Command::new(PROGRAM);
+        let mut command = tokio::process::Command::new(node_program());
         command.args(line.split(' ')).current_dir(self.folder);
         let output = command.env("TIDEMARK_URL", self.node.url()).output().await;
         let output = output.expect("run the program");
@@ -91,7 +91,7 @@ impl Project<'_> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn migrations_are_tried_applied_once_and_undone() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     cluster.primary.api().create("shop").await;
     let folder = tempfile::tempdir().expect("a directory");
     let project = Project {
@@ -184,7 +184,7 @@ async fn a_failure_keeps_earlier_files_which_can_be_undone(project: &Project<'_>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_migration_loses_repeats_or_skips_anything_in_silence() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     cluster.primary.api().create("shop").await;
     let folder = tempfile::tempdir().expect("a directory");
     let project = Project {

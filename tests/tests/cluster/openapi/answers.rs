@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
-use tidemark_gateway::{Claims, SigningKey};
 use tidemark_protocol::Right;
-use tidemark_tests::{Cell, Cells, Description, Issuer, Node, Reply, wait};
+use tidemark_tests::{Cell, Cells, Claims, Description, Issuer, Node, Reply, SigningKey, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const D: &str = "/client/v4/accounts/acc/d1/database";
 const SECRET: &str = "Bearer secret-of-the-tests";
@@ -400,7 +399,7 @@ async fn transfers(walk: &mut Walk, node: &Node) {
 /// Every operation succeeds once, at a node that does not lead, and answers as it is described.
 #[tokio::test(flavor = "multi_thread")]
 async fn everything_that_is_described_succeeds_as_described() {
-    let cell = Cell::start(PROGRAM).await;
+    let cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     let follower = (leader + 1) % 3;
     let mut walk = Walk::default();
@@ -428,7 +427,7 @@ async fn everything_that_is_described_succeeds_as_described() {
 }
 
 async fn moves(walk: &mut Walk) {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.create("shop", 0).await;
     let (node, path) = (&cells.voters[1][0], format!("{D}/shop/move"));
     walk.post(node, &path, json!({ "to": "weur" })).await;
@@ -443,7 +442,7 @@ async fn templates(walk: &mut Walk) {
     );
     std::fs::write(&keys, key.public_pem()).expect("write the key");
     let flags = ["--token-key-file", &keys.path().display().to_string()];
-    let cells = Cells::with_flags(PROGRAM, &[("ENAM", 1)], &flags).await;
+    let cells = Cells::with_flags(node_program(), &[("ENAM", 1)], &flags).await;
     let claims = Claims {
         tidemark: Some(Right::ALL.map(|it| (it, vec!["*".to_owned()])).into()),
         ..Claims::default()
@@ -476,7 +475,7 @@ async fn apps(walk: &mut Walk) {
         ),
     )]);
     let [apps, owner] = issuer.flags();
-    let cells = Cells::with_flags(PROGRAM, &[("ENAM", 1)], &[&apps, &owner]).await;
+    let cells = Cells::with_flags(node_program(), &[("ENAM", 1)], &[&apps, &owner]).await;
     let node = &cells.voters[0][0];
     let view = json!({ "sql": Issuer::view_of("-- name: me\nSELECT $sub") });
     for (path, body) in [

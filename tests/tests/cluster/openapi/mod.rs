@@ -2,4 +2,3 @@
 
 mod answers;
 mod examples;
-mod failures;

@@ -6,7 +6,7 @@ use super::{RELEASES, text};
 
 #[test]
 fn what_earlier_releases_offered_over_http_is_there() {
-    let now = read(tidemark_gateway::DESCRIPTION);
+    let now = read(include_str!("../../../../crates/gateway/openapi.json"));
     for release in RELEASES {
         let was = read(&text(release, "openapi.json"));
         let lost = losses(&was, &now);

@@ -15,7 +15,7 @@ use tidemark_client::{
 };
 use tidemark_tests::{Cluster, Place};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 #[derive(Deserialize, PartialEq, Debug)]
 struct Song {
@@ -26,7 +26,7 @@ struct Song {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn program_written_for_0_1_0_of_the_client_runs() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     let (first, second) = (cluster.primary.url(), cluster.replicas[0].url());
     let builder: ClientBuilder = Client::builder(first)
         .url(second)

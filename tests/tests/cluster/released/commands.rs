@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use super::{RELEASES, text};
-use crate::PROGRAM;
+use crate::node_program;
 
 #[test]
 fn commands_flags_and_variables_of_earlier_releases_are_there() {
@@ -35,7 +35,7 @@ fn commands_flags_and_variables_of_earlier_releases_are_there() {
 /// Whether the program reads a flag or a variable that its help does not name. It then complains about an empty value.
 fn is_accepted(line: &str) -> bool {
     let mut words = Vec::from_iter(line.split(' ').skip(1));
-    let (mut command, last) = (Command::new(PROGRAM), words.pop().expect("a name"));
+    let (mut command, last) = (Command::new(node_program()), words.pop().expect("a name"));
     match last.starts_with('-') {
         true => command.args(words).args([last, ""]),
         false => command.args(words).env(last, ""),
@@ -53,7 +53,10 @@ fn is_accepted(line: &str) -> bool {
 /// A line for each command, and for each flag and variable that its help names, commands below it included.
 fn surface(command: &mut Vec<String>) -> BTreeSet<String> {
     let print = |flag| {
-        let help = Command::new(PROGRAM).args(&*command).arg(flag).output();
+        let help = Command::new(node_program())
+            .args(&*command)
+            .arg(flag)
+            .output();
         String::from_utf8(help.expect("run the program").stdout).expect("a text")
     };
     let mut help = print("--help");

@@ -7,7 +7,7 @@ use tidemark_tests::Node;
 
 use super::examiner::Examiner;
 use super::{FIRST, tidemark, unpacked};
-use crate::PROGRAM;
+use crate::node_program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_the_first_release_answers_as_it_did() {
@@ -16,7 +16,7 @@ async fn data_of_the_first_release_answers_as_it_did() {
         tidemark(directory.path(), &["verify", "--full", "--data", "data"]);
 
         let words = vec!["primary".to_owned()];
-        let mut node = Node::new(end, PROGRAM.as_ref(), directory.path(), words);
+        let mut node = Node::new(end, node_program().as_ref(), directory.path(), words);
         node.start();
         node.ready().await;
         let examiner = Examiner::of(&node);

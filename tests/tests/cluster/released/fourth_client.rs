@@ -10,11 +10,11 @@ use tidemark_client::{
 };
 use tidemark_tests::{Cells, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn program_written_for_the_fourth_release_of_the_client_runs() -> anyhow::Result<()> {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     let builder = || Client::builder(cells.voters[0][0].url());
     let (client, node) = (builder().build()?, builder().build_for_node(wait::SOON)?);
     tenant(&client).await?;

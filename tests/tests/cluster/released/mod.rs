@@ -70,7 +70,7 @@ fn unpacked(release: &str, end: &str) -> (TempDir, Value) {
 
 /// Runs `tidemark` in an unpacked directory, and returns its standard output. Panics if it fails.
 fn tidemark(directory: &Path, words: &[&str]) -> String {
-    let mut command = Command::new(crate::PROGRAM);
+    let mut command = Command::new(crate::node_program());
     command.env(
         "TIDEMARK_CONNECTION_FILE",
         "config/tidemark/connection.toml",
@@ -89,7 +89,7 @@ fn kept_node(root: &Path, name: &str, words: &[&str]) -> Node {
     let credentials = ["--token", TOKEN, "--cluster-secret", SECRET, &keys];
     let words = words.iter().chain(&credentials);
     let words = words.map(|word| (*word).to_owned()).collect();
-    Node::new(name, crate::PROGRAM.as_ref(), &directory, words)
+    Node::new(name, crate::node_program().as_ref(), &directory, words)
 }
 
 /// Gives a node the unpacked directory that has its name.

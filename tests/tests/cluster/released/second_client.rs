@@ -14,13 +14,13 @@ use tidemark_client::{
 };
 use tidemark_tests::{Cluster, Place, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const SELECT: &str = "SELECT n FROM t ORDER BY n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn program_written_for_the_second_release_of_the_client_runs() -> Result<(), Error> {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     let client = Client::builder(cluster.primary.url()).build()?;
     client.create_database("shop").await?;
     let session = client.database("shop").session(SessionStart::default());

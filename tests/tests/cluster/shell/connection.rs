@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::terminal::Terminal;
-use crate::PROGRAM;
+use crate::node_program;
 
 const FAMILY: &str = "CREATE TABLE users(id INTEGER PRIMARY KEY);
     CREATE TABLE posts(u REFERENCES users(id) ON DELETE CASCADE);
@@ -28,7 +28,7 @@ impl<'n> Shell<'n> {
     }
 
     async fn pipe(&self, words: &[&str], input: &str) -> Output {
-        let mut shell = Command::new(PROGRAM)
+        let mut shell = Command::new(node_program())
             .args(["shell", "--url", &self.node.url(), "-d", self.database])
             .args(["--session", "primary"])
             .args(words)
@@ -66,7 +66,7 @@ impl<'n> Shell<'n> {
 /// At stake: SQLite's own recipe for changing a table must keep the rows that refer to it.
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_and_counters_last_until_another_database_is_opened() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let shell = Shell::create(&cluster.replicas[0], "shop").await;
     shell.prints(FAMILY).await;
     let change = "CREATE TABLE new_users(id INTEGER PRIMARY KEY, name TEXT);
@@ -105,7 +105,7 @@ async fn settings_and_counters_last_until_another_database_is_opened() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn script_has_transactions_and_stops_at_its_first_error() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let shell = Shell::create(&cluster.primary, "shop").await;
     let count = "SELECT count(*) n FROM t;";
     let script = format!(
@@ -140,7 +140,7 @@ async fn script_has_transactions_and_stops_at_its_first_error() {
 /// At stake: the second half of a transaction must not be committed without the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_that_the_node_took_away_is_reported() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let shell = Shell::create(&cluster.primary, "shop").await;
     shell.prints("CREATE TABLE t(a)").await;
     let home = tempfile::tempdir().expect("make a directory");
@@ -204,7 +204,7 @@ async fn check_broken(shell: &Shell<'_>, dump: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn own_dump_loads_whole_or_not_at_all() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let source = Shell::create(&cluster.primary, "source").await;
     let vectors = "CREATE TABLE points(v F32_BLOB(2));
         CREATE INDEX near ON points(libsql_vector_idx(v));
@@ -248,7 +248,7 @@ async fn dump_of_sqlite3_loads_whole_or_not_at_all() {
     if !sqlite3::available() {
         return;
     }
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let folder = tempfile::tempdir().expect("make a directory");
     let file = folder.path().join("library.db");
     let dump = sqlite3::run(&file, &[], &(library(2500) + INDEXES + ".dump\n"));

@@ -4,13 +4,13 @@ use tidemark_tests::Cluster;
 
 use super::prints;
 use super::terminal::Terminal;
-use crate::PROGRAM;
+use crate::node_program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn terminal_gets_safe_text_and_progress_while_a_pipe_gets_the_data() {
     const NAME: &str = "odd\u{1b}]0;\u{9b}";
 
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let (node, url) = (&cluster.primary, cluster.primary.url());
     node.api().create("shop").await;
     let sql = format!(
@@ -65,7 +65,7 @@ fn bash_completes_commands_and_flags() {
         COMP_WORDS=(tidemark migrations apply --tr) COMP_CWORD=3; _tidemark tidemark --tr apply; echo "${COMPREPLY[@]}""#;
     let mut bash = std::process::Command::new("bash");
     let output = bash
-        .args(["-c", script, PROGRAM])
+        .args(["-c", script, node_program()])
         .output()
         .expect("run bash");
     assert_eq!(output.stdout, b"completions\n--try\n", "{output:?}");

@@ -2,7 +2,7 @@
 
 use tidemark_tests::{Cluster, Node, Place};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 const QUERY: &str = r#"SELECT count(*) FROM p WHERE "deletedAt" IS NOT NULL;"#;
 const UPDATE: &str = r#"UPDATE p SET id = id + 1 WHERE "deletedAt" IS NOT NULL;"#;
@@ -11,7 +11,7 @@ const REFUSAL: &str = r#"no such column: "deletedAt""#;
 
 /// Runs the program, which must succeed or fail as `succeeds` says. Returns all that it has written.
 async fn tidemark(node: &Node, succeeds: bool, words: &[&str]) -> String {
-    let mut command = tokio::process::Command::new(PROGRAM);
+    let mut command = tokio::process::Command::new(node_program());
     command.args(words).env("TIDEMARK_URL", node.url());
     let output = command.output().await.expect("run the program");
     let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
@@ -26,7 +26,7 @@ async fn shell(node: &Node, succeeds: bool, database: &str, texts: &[&str]) -> S
 }
 
 async fn with_table() -> Cluster {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     let api = cluster.primary.api();
     api.create("shop").await;
     let table = "CREATE TABLE p (id, deleted_at); INSERT INTO p VALUES (1, NULL)";

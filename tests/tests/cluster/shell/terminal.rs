@@ -13,7 +13,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use tidemark_tests::wait;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Lines of the screen.
 const LINES: u16 = 40;
@@ -50,7 +50,7 @@ impl Terminal {
             ws_ypixel: 0,
         };
         tcsetwinsize(&master, size).expect("give it a size");
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(node_program());
         command.args(words).env("TERM", "xterm").env("HOME", home);
         command.env("PAGER", pager);
         command.stdin(open()).stdout(open()).stderr(open());

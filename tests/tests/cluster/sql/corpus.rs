@@ -19,7 +19,7 @@ use tokio::task::block_in_place;
 
 use super::Engine;
 use super::engine::literal;
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Names files of others.
 const VARIABLE: &str = "TIDEMARK_SLT";
@@ -261,7 +261,7 @@ async fn run_all(maker: &Client, client: &Client, start: &SessionStart) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corpus_is_answered_by_a_primary_as_by_sqlite() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let client = Cluster::client(&cluster.primary);
     run_all(&client, &client, &SessionStart::Primary).await;
 }
@@ -269,7 +269,7 @@ async fn corpus_is_answered_by_a_primary_as_by_sqlite() {
 /// Each reads by the bookmark of the one before it.
 #[tokio::test(flavor = "multi_thread")]
 async fn corpus_is_answered_by_a_replica_as_by_sqlite() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     let maker = Cluster::client(&cluster.primary);
     let client = Cluster::client(&cluster.replicas[0]);
     run_all(&maker, &client, &SessionStart::Unconstrained).await;

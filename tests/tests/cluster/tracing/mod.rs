@@ -5,7 +5,7 @@ mod collector;
 use tidemark_tests::{Api, Cluster, Place, wait};
 
 use self::collector::{Collector, Span};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// The span of a client, in a trace of its own.
 const CLIENT: &str = "00f067aa0ba902b7";
@@ -17,7 +17,7 @@ const REQUEST: &str = "0190a0b0-1111-7222-8333-444455556666";
 async fn started(words: &[&str]) -> (Collector, Cluster) {
     let collector = Collector::start().await;
     let words = [&["--otlp-endpoint", collector.url()], words].concat();
-    let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let cluster = Cluster::with_flags(node_program(), &[Place::near("WEUR")], &words).await;
     cluster.primary.api().create("shop").await;
     let create = cluster.primary.api().query("shop", "CREATE TABLE t (a)");
     create.ok().await;

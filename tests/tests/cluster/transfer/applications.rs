@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tidemark_tests::{Api, Cluster, Place, sqlite3};
 
 use super::commands::{fails, rows, works};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Asks a copy for what identifies the original.
 async fn identity(api: &Api, database: &str) -> Value {
@@ -19,7 +19,7 @@ async fn views_that_cannot_run_and_the_numbers_of_a_file_survive_every_format() 
     if !sqlite3::available() {
         return;
     }
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let (node, api) = (&cluster.primary, cluster.primary.api());
     let folder = tempfile::tempdir().expect("make a directory");
     let folder = folder.path();
@@ -67,7 +67,7 @@ async fn views_that_cannot_run_and_the_numbers_of_a_file_survive_every_format() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_dump_of_a_replica_loads_again_unless_it_was_cut_off() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let (node, api) = (&cluster.replicas[0], cluster.replicas[0].api());
     let folder = tempfile::tempdir().expect("make a directory");
     let folder = folder.path();

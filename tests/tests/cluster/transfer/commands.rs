@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cluster, Node, Place, sqlite3};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 pub(super) async fn works(node: &Node, directory: &Path, words: &[&str]) -> String {
     let output = node.command(directory, words).await;
@@ -27,7 +27,7 @@ pub(super) async fn rows(api: &Api, database: &str, sql: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_take_the_name_of_a_database_by_position() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let (node, api) = (&cluster.primary, cluster.primary.api());
     let folder = tempfile::tempdir().expect("make a directory");
     let folder = folder.path();
@@ -60,7 +60,7 @@ async fn commands_take_the_name_of_a_database_by_position() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_each_kind_go_in_and_come_out() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     // What it does not have itself it hands on.
     let node = &cluster.replicas[0];
     let api = cluster.primary.api();
@@ -159,7 +159,7 @@ async fn files_of_each_kind_go_in_and_come_out() {
 /// All or nothing, and the place in the user's own file.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_that_fails_names_the_place_and_leaves_nothing() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let node = &cluster.replicas[0];
     let api = cluster.primary.api();
     api.create("shop").await;
@@ -229,7 +229,7 @@ async fn sqlite_file_of_another_program_goes_in_as_it_is() {
     if !sqlite3::available() {
         return;
     }
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let node = cluster.nodes().next().expect("a primary");
     let folder = tempfile::tempdir().expect("make a directory");
     let folder = folder.path();

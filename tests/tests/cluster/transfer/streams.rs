@@ -4,15 +4,15 @@ use serde_json::{Value, json};
 use tidemark_tests::{Cluster, TransferTool};
 use tokio::process::Command;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pipes_and_compressed_files_lose_nothing() {
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let tool = TransferTool::at(&cluster.primary);
     let bash = async |script: &str| {
         let mut command = Command::new("bash");
-        command.args(["-euo", "pipefail", "-c", script, PROGRAM]);
+        command.args(["-euo", "pipefail", "-c", script, node_program()]);
         command.env("TIDEMARK_URL", cluster.primary.url());
         let output = command.output().await.expect("run bash");
         assert!(output.status.success(), "{script}: {output:?}");

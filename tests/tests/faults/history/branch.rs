@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tidemark_tests::{Api, Cell, Layout, Node, Point, Reply, wait};
 
 use super::{alone, restore_out_of};
-use crate::PROGRAM;
+use crate::node_program;
 use crate::scenarios::PATIENCE;
 
 /// Where the leader is about to write the content of a pending branch. While it holds that back, new branches are pending.
@@ -70,7 +70,7 @@ async fn has_content(node: &Node) -> Option<bool> {
 /// What is at stake: a branch that was acknowledged is seen empty at some node, or is lost with its leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_branch_is_empty_at_no_node_and_completed_by_the_next_leader() {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();
     api.create("shop").await;
@@ -153,7 +153,7 @@ async fn leader_without_the_origin_hands_over_to_a_voter_that_has_it() {
         replicas: 0,
         ..Layout::default()
     };
-    let mut cell = Cell::of(PROGRAM, layout).await;
+    let mut cell = Cell::of(node_program(), layout).await;
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();
     let parent = api.create("shop").await;
@@ -233,7 +233,7 @@ fn kept(voter: &Node, uuid: &str, kind: &str) -> usize {
 /// What is at stake: the log lacks the content, so a voter that was away has an empty branch, or one without a past.
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_copy_a_branch_and_one_that_was_away_fetches_it() {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let api = cell.voters[cell.leader().await].api();
     api.create("shop").await;
     api.query("shop", LARGE).ok().await;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use tidemark_tests::{Cell, Cells, Layout, Node, wait};
 
 use super::restore_out_of;
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Rows that are in the history for certain when the nodes die.
 const KEPT: usize = 5;
@@ -19,7 +19,7 @@ async fn cluster_begins_again_without_any_of_its_nodes() {
         replicas: 1,
         relays: false,
     };
-    let mut cell = Cell::of(PROGRAM, layout).await;
+    let mut cell = Cell::of(node_program(), layout).await;
     let api = cell.voters[0].api();
     api.create("shop").await;
     api.create("unwritten").await;
@@ -82,7 +82,7 @@ async fn cluster_begins_again_without_any_of_its_nodes() {
 /// The history of a second cell is from before the database left it. The cell gives it up again, and still has its past.
 #[tokio::test(flavor = "multi_thread")]
 async fn second_cell_begins_again_from_a_history_that_lacks_a_move() {
-    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut cluster = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cluster.create("shop", 0).await;
     cluster
         .api(0)
@@ -109,7 +109,7 @@ async fn second_cell_begins_again_from_a_history_that_lacks_a_move() {
     let url = voter.url();
     let mut joiner = cluster.node("joiner", &["primary", "--region", "WEUR", "--join", &url]);
     joiner.start();
-    let mut rejoin = tokio::process::Command::new(PROGRAM);
+    let mut rejoin = tokio::process::Command::new(node_program());
     rejoin.args([
         "cells",
         "rejoin",

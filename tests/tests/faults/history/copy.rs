@@ -7,7 +7,7 @@ use serde_json::json;
 use tidemark_tests::{Api, Node, Reply, wait};
 
 use super::restore_out_of;
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Waits until a copy leads to this state of the database.
 async fn has(place: &Path, told: &[&str], bookmark: &str) {
@@ -49,7 +49,7 @@ async fn cluster_begins_again_out_of_a_copy_elsewhere() {
     let words = [&["primary", "--backup", &place][..], &told].concat();
     let words = words.into_iter().map(str::to_owned).collect();
     let directory = home.path().join("voter");
-    let mut node = Node::new("voter", PROGRAM.as_ref(), &directory, words);
+    let mut node = Node::new("voter", node_program().as_ref(), &directory, words);
     let place = Path::new(&place);
     node.start();
     node.ready().await;
@@ -88,7 +88,7 @@ async fn jurisdiction_without_a_store_goes_to_the_general_one_with_a_warning() {
     let home = tempfile::tempdir().expect("a directory");
     let place = format!("file://{}", home.path().join("copies").display());
     let (words, directory) = (vec!["primary".to_owned()], home.path().join("voter"));
-    let mut node = Node::new("voter", PROGRAM.as_ref(), &directory, words);
+    let mut node = Node::new("voter", node_program().as_ref(), &directory, words);
     node.start();
     node.ready().await;
     create_bound(&node, "shop").await;

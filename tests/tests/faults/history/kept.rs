@@ -8,7 +8,7 @@ use tidemark_tests::{Api, Cell, Layout, Node, wait};
 
 use super::undeleted::{ask, now};
 use super::{restore_out_of, restored, text};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// A state of the database `shop`, whose table has one row.
 struct State {
@@ -61,7 +61,12 @@ async fn check_undelete(api: &Api, uuid: &str) {
 fn voter(home: &Path, name: &str) -> Node {
     let directory = home.join(name);
     std::fs::create_dir(&directory).expect("make a directory");
-    Node::new(name, PROGRAM.as_ref(), &directory, vec!["primary".into()])
+    Node::new(
+        name,
+        node_program().as_ref(),
+        &directory,
+        vec!["primary".into()],
+    )
 }
 
 async fn start(node: &mut Node) -> Api {
@@ -201,7 +206,7 @@ async fn past_outlives_the_replacement_of_every_voter() {
         replicas: 0,
         relays: false,
     };
-    let mut cell = Cell::of(PROGRAM, layout).await;
+    let mut cell = Cell::of(node_program(), layout).await;
     let api = cell.voters[cell.leader().await].api();
     api.create("shop").await;
     let gone = deleted(&api).await;

@@ -5,13 +5,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tidemark_tests::{Cell, Load, Node, Seed, Workload, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Time for several copies, which are made every 10 s.
 const COPY_WAIT: Duration = Duration::from_secs(90);
 
 pub(crate) async fn all_is_back_but_the_last_seconds(place: &str, variables: &[(String, String)]) {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     for voter in &mut cell.voters {
         voter.add_arguments(["--backup", place].map(str::to_owned));
         voter.variables = variables.to_vec();
@@ -45,11 +45,11 @@ pub(crate) async fn all_is_back_but_the_last_seconds(place: &str, variables: &[(
     let home = tempfile::tempdir().expect("a directory");
     let mut node = Node::new(
         "restored",
-        PROGRAM.as_ref(),
+        node_program().as_ref(),
         home.path(),
         vec!["primary".to_owned()],
     );
-    let mut restore = Command::new(PROGRAM);
+    let mut restore = Command::new(node_program());
     restore
         .args(["restore", "--from", place, "--data"])
         .arg(node.data())

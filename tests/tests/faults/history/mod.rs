@@ -18,7 +18,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cell, Cluster, Layout, Node, Reply, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// As wrangler and the SDKs send it: a body that is empty, and a type for it.
 async fn restore(node: &Node, database: &str, to: &str) -> Reply {
@@ -37,7 +37,7 @@ async fn restored(node: &Node, database: &str, to: &str) -> Value {
 
 /// `tidemark restore`. The error is what it said.
 fn restore_out_of(archive: &Path, into: &Path, more: &[&str]) -> Result<(), String> {
-    let ran = Command::new(PROGRAM)
+    let ran = Command::new(node_program())
         .arg("restore")
         .arg("--from")
         .arg(archive)
@@ -57,7 +57,7 @@ fn text(value: &Value) -> &str {
 /// What is at stake: a mistake is undone on every copy, by whichever node is asked, and a successor knows the same past.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_at_any_node_reaches_every_copy_and_outlives_the_leader() {
-    let mut cell = Cell::start(PROGRAM).await;
+    let mut cell = Cell::start(node_program()).await;
     let leader = cell.leader().await;
     let follower = (leader + 1) % cell.voters.len();
     let at_leader = cell.voters[leader].api();
@@ -200,5 +200,5 @@ async fn alone() -> Cell {
         replicas: 0,
         relays: false,
     };
-    Cell::of(PROGRAM, layout).await
+    Cell::of(node_program(), layout).await
 }

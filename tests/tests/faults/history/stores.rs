@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tidemark_tests::{Authority, Node, wait};
 
 use super::bucket::{Answer, Bucket, Rule};
-use crate::PROGRAM;
+use crate::node_program;
 
 const PLACE: &str = "s3://backups/tidemark";
 const DENIED: Answer = (403, "AccessDenied", "Access Denied");
@@ -24,7 +24,12 @@ async fn bucket(rule: Rule) -> (TempDir, Authority, Bucket) {
 /// A voter that is not started yet.
 fn voter(home: &TempDir, name: &str, variables: Vec<(String, String)>) -> Node {
     let words = ["primary", "--backup", PLACE].map(str::to_owned).into();
-    let mut node = Node::new(name, PROGRAM.as_ref(), &home.path().join(name), words);
+    let mut node = Node::new(
+        name,
+        node_program().as_ref(),
+        &home.path().join(name),
+        words,
+    );
     node.variables = variables;
     node
 }
@@ -64,7 +69,7 @@ async fn comes_back(node: &mut Node, bookmark: &str, flags: &[String]) {
     node.ready().await;
     wait::soon("the copy has the bookmark", async || {
         let into = tempfile::tempdir().expect("a directory");
-        let mut restore = Command::new(PROGRAM);
+        let mut restore = Command::new(node_program());
         restore.args(["restore", "--from", PLACE, "--database", "shop"]);
         restore.args(["--at", bookmark]).args(flags);
         restore.arg("--data").arg(into.path());

@@ -11,7 +11,7 @@ use tidemark_protocol::LocalId;
 use tidemark_tests::{Cell, Layout, Node, Reply, wait};
 
 use super::restore_out_of;
-use crate::PROGRAM;
+use crate::node_program;
 
 const TABLE: &str = "CREATE TABLE t(v)";
 const ROWS: &str = "SELECT coalesce(group_concat(v), '') AS v FROM t";
@@ -25,7 +25,7 @@ async fn cell() -> (Cell, String) {
         replicas: 1,
         relays: false,
     };
-    let cell = Cell::of(PROGRAM, layout).await;
+    let cell = Cell::of(node_program(), layout).await;
     create(&cell, "shop").await;
     let mark = add(&cell, "shop", "kept").await;
     (cell, mark)
@@ -110,7 +110,7 @@ async fn assert_refuses(replica: &Node, words: &str) {
 
 fn export(node: &Node) -> Output {
     let words = ["export", "--database", "shop", "--url", &node.url()];
-    Command::new(PROGRAM)
+    Command::new(node_program())
         .args(words)
         .output()
         .expect("run the program")

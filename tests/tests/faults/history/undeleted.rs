@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidemark_tests::{Api, Cell, Layout, wait};
 
 use super::text;
-use crate::PROGRAM;
+use crate::node_program;
 
 /// The result of a request that must succeed.
 pub(super) async fn ask(api: &Api, method: Method, path: &str, body: String) -> Value {
@@ -36,7 +36,7 @@ async fn states_from_before_two_deletions_are_read_branched_and_restored() {
         voters: 1,
         ..Layout::default()
     };
-    let cell = Cell::of(PROGRAM, layout).await;
+    let cell = Cell::of(node_program(), layout).await;
     let api = cell.voters[0].api();
     let mut uuid = api.create("shop").await;
     api.query("shop", "CREATE TABLE t AS SELECT -1 AS v")

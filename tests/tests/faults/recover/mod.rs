@@ -12,7 +12,7 @@ use std::time::UNIX_EPOCH;
 
 use tidemark_tests::{Node, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// What a run of the program printed, and whether it succeeded.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ struct Ran {
 }
 
 async fn tidemark(words: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Ran {
-    let mut command = tokio::process::Command::new(PROGRAM);
+    let mut command = tokio::process::Command::new(node_program());
     let ran = command.args(words).output().await.expect("run the program");
     let said = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
     assert!(matches!(ran.status.code(), Some(0 | 1)), "{said}");
@@ -37,7 +37,7 @@ fn text(path: &Path) -> &str {
 /// A node that is not started yet.
 fn node(home: &Path, name: &str, words: &[&str]) -> Node {
     let words = words.iter().map(|word| (*word).to_owned()).collect();
-    Node::new(name, PROGRAM.as_ref(), &home.join(name), words)
+    Node::new(name, node_program().as_ref(), &home.join(name), words)
 }
 
 async fn start(node: &mut Node) {

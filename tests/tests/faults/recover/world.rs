@@ -7,7 +7,7 @@ use tidemark_protocol::{DatabaseId, Position};
 use tidemark_tests::{Api, Cell, Cells, Layout, Node, wait};
 
 use super::{copied, copied_until, files, node};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// The databases that are written to. The last is made late, and the database `idle` stays empty.
 pub(super) const DATABASES: [&str; 3] = ["one", "two", "late"];
@@ -68,7 +68,7 @@ impl World {
             replicas: 2,
             ..Layout::default()
         };
-        let mut cell = Cell::of(PROGRAM, layout).await;
+        let mut cell = Cell::of(node_program(), layout).await;
         let mut world = Self::default();
         for database in ["one", "two", "idle"] {
             let uuid = cell.voters[cell.leader().await]

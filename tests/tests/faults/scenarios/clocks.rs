@@ -9,7 +9,7 @@ use tidemark_protocol::env::Clock as _;
 use tidemark_tests::{Api, Cell, Clocks, Layout, Load, Node, Reply, Seed, Workload, wait};
 
 use super::{PATIENCE, PROGRESS, rounds};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// How far a clock may be from the right time, in seconds: from a second to ten years, either way.
 const JUMPS_S: [i64; 6] = [1, 60, 16 * 60, 3600, 40 * 86_400, 10 * 365 * 86_400];
@@ -51,7 +51,7 @@ async fn set(node: &Node, ahead_s: i64) {
 async fn clocks_that_jump_break_no_promise() {
     let seed = Seed::of("clocks_that_jump_break_no_promise");
     let mut random = seed.stream(0);
-    let clocks = Clocks::new(PROGRAM);
+    let clocks = Clocks::new(node_program());
     let mut cell = Cell::of(&clocks.program(), Layout::default()).await;
     let mut workload = Workload::start(&cell, seed, LOAD).await;
     for round in 0..rounds(6) {
@@ -93,7 +93,7 @@ async fn clocks_that_jump_break_no_promise() {
 /// that counts once.
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_are_known_again_whatever_the_clocks_say() {
-    let clocks = Clocks::new(PROGRAM);
+    let clocks = Clocks::new(node_program());
     let mut cell = cell_with_table(&clocks, 3).await;
     let leader = cell.leader().await;
     write(&cell, leader, 1, "first").await;
@@ -135,7 +135,7 @@ async fn retries_are_known_again_whatever_the_clocks_say() {
 /// The leader's clock is five hours wrong for a while, first ahead and then behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn times_name_the_right_states_after_the_leaders_clock_has_jumped() {
-    let clocks = Clocks::new(PROGRAM);
+    let clocks = Clocks::new(node_program());
     for voters in [1, 3] {
         let mut cell = cell_with_table(&clocks, voters).await;
         let leader = cell.leader().await;
@@ -166,7 +166,7 @@ async fn times_name_the_right_states_after_the_leaders_clock_has_jumped() {
 /// releases left after any jump.
 #[tokio::test(flavor = "multi_thread")]
 async fn times_that_a_wrong_clock_has_confused_are_refused() {
-    let clocks = Clocks::new(PROGRAM);
+    let clocks = Clocks::new(node_program());
     for remembers in [true, false] {
         let mut cell = cell_with_table(&clocks, 1).await;
         let early = time_between_writes().await;
@@ -180,6 +180,8 @@ async fn times_that_a_wrong_clock_has_confused_are_refused() {
             Clocks::set(node, ahead_s);
             node.start();
             node.ready().await;
+            // A creation confuses the catalogue's times too.
+            node.api().create(&format!("other-{rows}")).await;
             write(&cell, 0, rows, "later").await;
         }
         let (late, node) = (time_between_writes().await, &mut cell.voters[0]);
@@ -193,7 +195,7 @@ async fn times_that_a_wrong_clock_has_confused_are_refused() {
         );
         node.stop().await;
 
-        let mut recover = tokio::process::Command::new(PROGRAM);
+        let mut recover = tokio::process::Command::new(node_program());
         recover
             .arg("recover")
             .arg(node.data())
@@ -206,7 +208,7 @@ async fn times_that_a_wrong_clock_has_confused_are_refused() {
         let ran = ran.expect("run the program");
         let said = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
         assert!(
-            !ran.status.success() && said.contains("cannot be told"),
+            !ran.status.success() && said.matches("cannot be told").count() == 1,
             "{said}"
         );
 

@@ -3,7 +3,7 @@
 use tidemark_tests::{Cell, Layout, Load, Seed, Workload};
 
 use super::{PATIENCE, PROGRESS, at_work, rounds};
-use crate::PROGRAM;
+use crate::node_program;
 
 const FIVE: Layout = Layout {
     voters: 5,
@@ -47,7 +47,7 @@ async fn rolling_restart_of_five_fails_no_request_of_a_client() {
     let test = "rolling_restart_of_five_fails_no_request_of_a_client";
     let seed = Seed::of(test);
     let mut random = seed.stream(0);
-    let mut cell = Cell::of(PROGRAM, FIVE).await;
+    let mut cell = Cell::of(node_program(), FIVE).await;
     let mut workload = Workload::of_applications(&cell, seed, Load::default()).await;
     for _ in 0..rounds(1) {
         for at in 0..cell.voters.len() {

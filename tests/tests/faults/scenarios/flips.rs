@@ -15,7 +15,7 @@ use tidemark_protocol::node::Verification;
 use tidemark_tests::{Api, Cell, Layout, Node, Reply, Seed, signal, wait};
 
 use super::{PATIENCE, rounds};
-use crate::PROGRAM;
+use crate::node_program;
 
 const ROWS: usize = 60;
 /// The first database is written in every round. The second is used only when its own files are hit, so it mostly sleeps.
@@ -118,7 +118,7 @@ impl Trial {
             ..Layout::default()
         };
         let words = ["--idle-wait", "1s", "--checkpoint-every", "1MiB"];
-        let cell = Cell::with_flags(PROGRAM, layout, &words).await;
+        let cell = Cell::with_flags(node_program(), layout, &words).await;
         let apis: Vec<_> = cell.nodes().map(Node::api).collect();
         let api = &apis[cell.leader().await];
         let mut databases = Vec::new();

@@ -13,7 +13,7 @@ use tidemark_tests::{Cell, Fault, Layout, Load, Seed, Workload};
 use tokio::task::JoinSet;
 
 use super::{PATIENCE, hit_leaders, rounds};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Above what one entry of the log takes (4 MiB).
 const BYTES: u64 = 6 << 20;
@@ -33,7 +33,7 @@ const PROGRESS: usize = 60;
 async fn large_transactions_of_killed_leaders_count_whole_or_not_at_all() {
     let seed = Seed::of("large_transactions_of_killed_leaders_count_whole_or_not_at_all");
     let mut random = seed.stream(0);
-    let mut cell = Cell::of(PROGRAM, Layout::default()).await;
+    let mut cell = Cell::of(node_program(), Layout::default()).await;
     let mut workload = Workload::start(&cell, seed, LOAD).await;
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();

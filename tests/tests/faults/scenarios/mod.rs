@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidemark_tests::{Cell, Fault, Layout, Load, Seed, Workload, rounds};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 mod clocks;
 mod cut;
@@ -44,7 +44,7 @@ async fn at_work(test: &str, layout: Layout) -> (Cell, Workload, fastrand::Rng) 
 
 async fn at_such_work(test: &str, layout: Layout, load: Load) -> (Cell, Workload, fastrand::Rng) {
     let seed = Seed::of(test);
-    let cell = Cell::of(PROGRAM, layout).await;
+    let cell = Cell::of(node_program(), layout).await;
     let workload = Workload::start(&cell, seed, load).await;
     (cell, workload, seed.stream(0))
 }

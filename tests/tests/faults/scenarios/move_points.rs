@@ -6,7 +6,7 @@ use reqwest::Method;
 use tidemark_tests::{Api, Cells, Load, Point, Seed, Workload, wait};
 
 use super::PATIENCE;
-use crate::PROGRAM;
+use crate::node_program;
 
 const DATABASE: &str = Workload::DATABASE;
 
@@ -36,7 +36,7 @@ pub(super) const CANCEL: &[&str] = &[
 ];
 
 async fn at_work(test: &str) -> (Cells, Workload) {
-    let cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.create(DATABASE, 0).await;
     let load = Load {
         writers: 4,

@@ -8,7 +8,7 @@ use tidemark_protocol::headers::REQUEST_ID;
 use tidemark_tests::{Api, Cells, Node, Point, wait};
 
 use super::PATIENCE;
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Of the home while a cell joins, and last of that cell.
 pub(super) const JOINING: &[&str] = &[
@@ -55,7 +55,7 @@ async fn create(api: &Api, number: usize, cell: usize) -> Option<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cell_joins_once_and_a_database_is_created_once_wherever_a_leader_dies() {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let mut cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let mut created = vec![json!(cells.api(0).await.create("d0").await)];
     cells.plan_cell("WEUR", 1, &[]);
     let (last, of_home) = JOINING.split_last().unwrap();

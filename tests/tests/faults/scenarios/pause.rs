@@ -3,7 +3,7 @@
 use tidemark_tests::{Cell, Fault, Layout, Load, Seed, Workload};
 
 use super::{PATIENCE, PROGRESS, hit_leaders, rounds};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Readers: half of them strong, of whom some should find the old leader at the moment when it wakes.
 const READERS: u32 = 48;
@@ -13,7 +13,7 @@ async fn leader_that_stood_still_while_another_led_answers_nothing_old() {
     let test = "leader_that_stood_still_while_another_led_answers_nothing_old";
     let seed = Seed::of(test);
     let mut random = seed.stream(0);
-    let mut cell = Cell::of(PROGRAM, Layout::default()).await;
+    let mut cell = Cell::of(node_program(), Layout::default()).await;
     let load = Load {
         readers: READERS,
         ..Load::default()

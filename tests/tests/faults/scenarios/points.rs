@@ -13,7 +13,7 @@ use super::move_points::{CANCEL, SOURCE, TARGET};
 use super::name_points::{CLAIMING, GRANTING, JOINING};
 use super::segments::{spares, with_small_segments, write_until};
 use super::{PATIENCE, rounds};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Of a leader that takes writes.
 const LEADER: &[&str] = &[
@@ -119,7 +119,7 @@ const LARGE: usize = 18_000_000;
 
 async fn at_work(test: &str, layout: Layout) -> (Cell, Workload, fastrand::Rng) {
     let seed = Seed::of(test);
-    let cell = Cell::of(PROGRAM, layout).await;
+    let cell = Cell::of(node_program(), layout).await;
     let workload = Workload::start(&cell, seed, LOAD).await;
     (cell, workload, seed.stream(0))
 }
@@ -386,7 +386,7 @@ async fn leader_that_dies_while_a_node_leaves_lets_it_go_all_the_same() {
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_that_dies_beginning_a_cell_begins_it() {
     for name in BEGIN {
-        let mut cell = ChangingCell::new(PROGRAM);
+        let mut cell = ChangingCell::new(node_program());
         for id in 1..=3 {
             cell.add(id);
         }

@@ -10,7 +10,7 @@ use tidemark_tests::{Layout, Load, Lost, Node, PoweredCell, Seed, Workload};
 
 use super::segments::{is_reused, with_small_segments, write_until};
 use super::{PATIENCE, PROGRESS, rounds};
-use crate::PROGRAM;
+use crate::node_program;
 
 const LAYOUT: Layout = Layout {
     voters: 3,
@@ -33,7 +33,7 @@ async fn nodes_whose_power_fails_lose_nothing_that_was_acknowledged() {
     }
     let seed = Seed::of("nodes_whose_power_fails_lose_nothing_that_was_acknowledged");
     let mut random = seed.stream(0);
-    let mut powered = PoweredCell::start(PROGRAM, LAYOUT).await;
+    let mut powered = PoweredCell::start(node_program(), LAYOUT).await;
     // A majority has keys, so that encrypted files alone may have an acknowledged write.
     for voter in &mut powered.cell.voters[1..] {
         voter.restart_with_key().await;
@@ -83,7 +83,7 @@ async fn a_lone_voter_whose_power_fails_in_a_reused_segment_loses_nothing() {
         replicas: 0,
         relays: false,
     };
-    let mut powered = PoweredCell::start(PROGRAM, layout).await;
+    let mut powered = PoweredCell::start(node_program(), layout).await;
     with_small_segments(&mut powered.cell.voters[0]).await;
     let mut workload = Workload::start(&powered.cell, seed, LOAD).await;
     for _ in 0..rounds(2) {

@@ -9,7 +9,7 @@ use tidemark_tests::history::{Check, Contradiction};
 use tidemark_tests::{Cell, Layout, Load, Node, Point, Seed, Workload, wait};
 
 use super::{PATIENCE, PROGRESS};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// What can be broken. `sabotage::term` needs a source that was deposed and ships what was never committed, which no
 /// primary does: `replica/tests/saboteur.rs`. The points of parents and children are in that file too. The simulation finds
@@ -57,7 +57,7 @@ fn broken(name: &'static str) -> Point {
 }
 
 async fn at_work(test: &str, layout: Layout) -> (Cell, Workload) {
-    let cell = Cell::of(PROGRAM, layout).await;
+    let cell = Cell::of(node_program(), layout).await;
     let workload = Workload::start(&cell, Seed::of(test), LOAD).await;
     (cell, workload)
 }

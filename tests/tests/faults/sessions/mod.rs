@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidemark_deploy::{Direction, Link};
 use tidemark_tests::{Disruptions, LaggingCluster, Seed, Sessions, StreamProxy, rounds, wait};
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Sessions for each of the REST API, the binding, and both in turn.
 const EACH: u32 = 4;
@@ -104,7 +104,7 @@ fn some_link(random: &mut fastrand::Rng) -> Link {
 async fn sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back() {
     let seed = Seed::of("sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back");
     let mut random = seed.stream(0);
-    let mut cluster = LaggingCluster::start(PROGRAM, random.u64(..)).await;
+    let mut cluster = LaggingCluster::start(node_program(), random.u64(..)).await;
     for link in &cluster.links {
         link.relay.set_link(some_link(&mut random));
     }

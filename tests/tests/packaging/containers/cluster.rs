@@ -11,7 +11,7 @@ use tidemark_tests::program::Ran;
 use tidemark_tests::{Api, free_ports, wait};
 
 use super::engine::Engine;
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Longest that building the image, starting everything and getting healthy may take.
 const UP_WAIT: Duration = Duration::from_secs(240);
@@ -87,7 +87,7 @@ impl<'e> Cluster<'e> {
             directory,
         };
         let mut up = cluster.script("up");
-        engine.run(up.arg(PROGRAM), UP_WAIT).await;
+        engine.run(up.arg(node_program()), UP_WAIT).await;
         cluster
     }
 

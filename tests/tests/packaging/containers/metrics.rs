@@ -45,12 +45,11 @@ pub(crate) async fn check(cluster: &Cluster<'_>) {
             1.0,
         ),
     ] {
-        let answer = prometheus.ask(query).await;
-        assert_eq!(
-            answer.as_ref().and_then(number),
-            Some(expected),
-            "{query}: {answer:?}"
-        );
+        // These voters have the real timeouts, so a scrape may fall into an election.
+        wait::until(&format!("{query} is {expected}"), SCRAPE_WAIT, async || {
+            (number(&prometheus.ask(query).await?) == Some(expected)).then_some(())
+        })
+        .await;
     }
     let rules = prometheus
         .get("/api/v1/rules")

@@ -11,7 +11,7 @@ use tidemark_tests::program;
 
 use super::files::assert_known;
 use super::{path, text, yaml};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Longest that kubectl may take to put files together.
 const KUSTOMIZE_WAIT: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ pub(super) fn made(words: &str) -> (TempDir, PathBuf) {
 }
 
 fn cluster(command: &str, dir: &Path, words: &str) {
-    let mut program = Command::new(PROGRAM);
+    let mut program = Command::new(node_program());
     program.args(["cluster", command, "--dir"]).arg(dir);
     let words = words.split_whitespace().filter(|word| *word != "\\");
     let done = program.args(words).output().expect("the program runs");

@@ -8,11 +8,11 @@ use tidemark_tests::free_ports;
 
 use super::certificates::made;
 use super::units;
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Runs a command in the cluster's folder. Returns what it printed, or its error. A `+` stands for a space within a word.
 fn run(cluster: &Path, port: u16, line: &str) -> Result<String, String> {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(node_program());
     command
         .args(line.split(' ').map(|it| it.replace('+', " ")))
         .current_dir(cluster);

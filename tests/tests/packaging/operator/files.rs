@@ -8,7 +8,7 @@ use serde_json::Value;
 use tidemark_tests::{Cell, Layout, wait};
 
 use super::{settings, text, yaml};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// Longest that systemd may look at a unit.
 const VERIFY_WAIT: Duration = Duration::from_secs(60);
@@ -224,7 +224,7 @@ async fn probe_of_a_voter_waits_until_it_has_caught_up() {
         replicas: 0,
         relays: false,
     };
-    let mut cell = Cell::of(PROGRAM, layout).await;
+    let mut cell = Cell::of(node_program(), layout).await;
     let leader = cell.leader().await;
     let at_leader = cell.voters[leader].api();
     at_leader.create("shop").await;
@@ -269,7 +269,7 @@ async fn units_are_what_systemd_understands() {
             "{name}"
         );
         // systemd looks whether the program is there.
-        let unit = unit.replace("/usr/bin/tidemark", PROGRAM);
+        let unit = unit.replace("/usr/bin/tidemark", node_program());
         let copy = name.strip_prefix("systemd/").expect("a unit");
         let copy = directory.path().join(copy.replace('@', "@primary"));
         std::fs::write(&copy, unit).expect("write a unit");

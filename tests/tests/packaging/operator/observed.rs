@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidemark_tests::{Cluster, Place, wait};
 
 use super::{exposition, queries};
-use crate::PROGRAM;
+use crate::node_program;
 
 /// What Prometheus makes by itself.
 const OF_PROMETHEUS: &str = "up";
@@ -14,7 +14,7 @@ const OF_PROMETHEUS: &str = "up";
 /// A query that names a metric which no node shows draws nothing and alerts nobody, without a word.
 #[tokio::test]
 async fn alerts_and_dashboard_name_metrics_that_nodes_show() {
-    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
     let replica = &cluster.replicas[0];
     let session = Cluster::client(replica)
         .database("shop")

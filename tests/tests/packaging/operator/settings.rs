@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use crate::PROGRAM;
+use crate::node_program;
 
 /// What every variable of ours begins with.
 pub(crate) const PREFIX: &str = "TIDEMARK_";
@@ -13,7 +13,7 @@ pub(crate) fn of(command: &str) -> BTreeSet<String> {
     // The short help of a node leaves out its variables.
     let is_node = matches!(command, "primary" | "replica");
     let flag = if is_node { "--help-all" } else { "--help" };
-    let help = Command::new(PROGRAM).args([command, flag]).output();
+    let help = Command::new(node_program()).args([command, flag]).output();
     let help = help.expect("the program runs").stdout;
     let known = words(&String::from_utf8_lossy(&help));
     assert!(

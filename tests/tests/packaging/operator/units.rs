@@ -9,7 +9,7 @@ use tidemark_tests::program::{self, Group};
 use tidemark_tests::{free_ports, wait};
 
 use super::certificates::{between, made};
-use crate::PROGRAM;
+use crate::node_program;
 
 const TEMPLATE: &str = "systemd/tidemark@.service";
 
@@ -20,7 +20,7 @@ fn command(unit: &str, key: &str, role: &str, folder: &Path) -> Command {
         .replace("$$", "$")
         .replace("%i", role)
         .replace("chgrp tidemark", &format!("chgrp {group}"))
-        .replace("/usr/bin/tidemark", PROGRAM)
+        .replace("/usr/bin/tidemark", node_program())
         .replace("/etc/tidemark", folder.to_str().expect("text"));
     let mut command = Command::new("/bin/sh");
     command
@@ -67,7 +67,7 @@ pub(super) async fn start(role: &str, cluster: &Path, port: u16) -> Group {
         Group::start(&mut command(TEMPLATE, "ExecStart", role, &folder)).expect("a shell");
     wait::soon("the node is ready", async || {
         assert_eq!(node.ended(), None, "the {role} has ended");
-        let mut health = Command::new(PROGRAM);
+        let mut health = Command::new(node_program());
         health
             .args([
                 "health",

@@ -96,11 +96,11 @@ impl Many<'_> {
             .await;
         // One that was deleted has not shown that the files work.
         let have_canaries_failed = outcomes.done().count() < canaries.len();
-        let mut has_template = true;
+        let mut is_template_done = true;
         if have_canaries_failed || args.canary_only {
             self.stop(&mut outcomes);
         } else {
-            has_template = self
+            is_template_done = self
                 .template_then_others(&mut outcomes, "migrating", failures_max, &migrate)
                 .await?;
         }
@@ -138,7 +138,7 @@ impl Many<'_> {
             !have_canaries_failed,
             "a canary was not migrated, so the command stopped. Mend the cause and apply again"
         );
-        ensure!(has_template, TEMPLATE_FAILED);
+        ensure!(is_template_done, TEMPLATE_FAILED);
         ensure!(
             args.canary_only || outcomes.count_left() == 0,
             "{left} may be behind. Mend the cause and apply again, or leave out those that fail with --except"

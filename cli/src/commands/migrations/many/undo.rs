@@ -18,7 +18,7 @@ impl Many<'_> {
         let work = async |database: &MatchedDatabase| undo(&self.ledger_of(database), name).await;
         let mut outcomes = Outcomes(Vec::new());
         // Those that were written to are no reason to stop.
-        let has_template = self
+        let is_template_done = self
             .template_then_others(&mut outcomes, "undoing", usize::MAX, &work)
             .await?;
 
@@ -48,7 +48,7 @@ impl Many<'_> {
                 "{all}: {undone} undone, {not_applied} not applied{others}"
             )?;
         }
-        ensure!(has_template, TEMPLATE_FAILED);
+        ensure!(is_template_done, TEMPLATE_FAILED);
         let left = counted(outcomes.count_left(), "database");
         ensure!(outcomes.count_left() == 0, "{left} may still have {name}");
         Ok(())

@@ -33,7 +33,7 @@ impl Side {
         let wal = Arc::new(Mutex::new(Overlay::new(
             DiskPath::system(std::env::temp_dir()),
             BYTES_MAX,
-            Reservation::empty(Pool::new(usize::MAX), Holder::REQUEST),
+            Reservation::empty(Pool::new(usize::MAX), Holder::NODE),
         )));
         let limits = Limits::default();
         let setup = Setup {

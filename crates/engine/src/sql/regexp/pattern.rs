@@ -145,7 +145,7 @@ fn reserve(budget: &Budget, size: usize) -> Result<Reservation, Failure> {
     if size <= SMALL_SIZE_MAX {
         all_max += all_max / 8;
     }
-    let reserved = budget.pattern_bytes.reserve_anyway(Holder::REQUEST, size);
+    let reserved = budget.pattern_bytes.reserve_anyway(Holder::NODE, size);
     if budget.pattern_bytes.used() > all_max.max(size) {
         refuse();
         return Err(Failure::NoMemory);

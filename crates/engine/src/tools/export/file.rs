@@ -110,7 +110,7 @@ impl SqliteFile {
         });
         let mut file = Self {
             sql: Sql::new(
-                connection.charged_to(&budget, Default::default(), Holder::REQUEST),
+                connection.charged_to(&budget, Default::default(), Holder::NODE),
                 0,
                 CACHE_KIB,
             ),

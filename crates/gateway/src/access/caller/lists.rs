@@ -13,7 +13,7 @@ use crate::http::options::RequestOptions;
 
 impl Caller<'_> {
     /// Lists only the databases on which the request has some right.
-    pub(crate) async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
+    pub async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
         if self.sees_all() {
             return self.guard.node.databases(list).await;
         }
@@ -35,10 +35,7 @@ impl Caller<'_> {
     }
 
     /// Returns the answer to an earlier try of a request, if the caller has the right that the first one needed.
-    pub(crate) async fn first_answer(
-        &self,
-        request: RequestId,
-    ) -> Result<Option<FirstAnswer>, Failure> {
+    pub async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
         let first = self.guard.node.first_answer(request).await?;
         Ok(first.filter(|first| {
             let is_restore = matches!(first.outcome, Outcome::AlreadyRestored(_));
@@ -58,7 +55,7 @@ impl Caller<'_> {
     }
 
     /// Finds the database that an undeletion means. Of several with one name, that is the one deleted last.
-    pub(crate) async fn resolve_deleted(
+    pub async fn resolve_deleted(
         &self,
         name_or_id: &str,
         options: &RequestOptions,
@@ -83,7 +80,7 @@ impl Caller<'_> {
     }
 
     /// Leaves out the databases on which the request has no right.
-    pub(crate) async fn status(&self) -> NodeStatus {
+    pub async fn status(&self) -> NodeStatus {
         let mut status = self.guard.node.status().await;
         let databases = &mut status.databases;
         databases.retain(|database| self.rights(database.uuid) != Rights::NONE);
@@ -91,14 +88,14 @@ impl Caller<'_> {
     }
 
     /// Draws the map of the cluster. `url` is this node's.
-    pub(crate) async fn map(&self, url: Option<&str>) -> ClusterMap {
+    pub async fn map(&self, url: Option<&str>) -> ClusterMap {
         let (summary, commits) = (self.guard.node.summary().await, self.commits().await);
         ClusterMap::drawn(&summary, commits, self.guard.node.cluster(), url)
             .with_children(&self.guard.node.children())
     }
 
     /// Whether the request has a right on every database.
-    pub(crate) fn sees_all(&self) -> bool {
+    pub fn sees_all(&self) -> bool {
         self.rights_by(|grants| grants.everywhere()) != Rights::NONE
     }
 
@@ -123,22 +120,19 @@ impl Caller<'_> {
     }
 
     /// Lists only the deleted databases that the request may undelete.
-    pub(crate) async fn deleted(
-        &self,
-        options: &RequestOptions,
-    ) -> Result<Vec<DeletedDatabase>, Failure> {
+    pub async fn deleted(&self, options: &RequestOptions) -> Result<Vec<DeletedDatabase>, Failure> {
         let call = options.left()?.call(Rights::NONE, None);
         let mut deleted = self.guard.node.deleted(call, None).await?;
         deleted.retain(|it| !it.is_undeleted && self.may_undelete(it));
         Ok(deleted)
     }
 
-    pub(crate) async fn last_move_ms(&self, database: DatabaseId) -> Result<Option<u64>, Failure> {
+    pub async fn last_move_ms(&self, database: DatabaseId) -> Result<Option<u64>, Failure> {
         self.check(database, Right::Administer)?;
         self.guard.node.last_move_ms(database).await
     }
 
-    pub(crate) fn revoked(&self) -> Result<Vec<RevokedToken>, Failure> {
+    pub fn revoked(&self) -> Result<Vec<RevokedToken>, Failure> {
         self.check_everywhere(Right::Administer)?;
         Ok(self.guard.node.revoked())
     }

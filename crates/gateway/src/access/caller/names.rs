@@ -16,7 +16,7 @@ use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
 
 impl Caller<'_> {
-    pub(crate) fn resolve(&self, name_or_id: &str, options: &RequestOptions) -> Option<DatabaseId> {
+    pub fn resolve(&self, name_or_id: &str, options: &RequestOptions) -> Option<DatabaseId> {
         let found = self.guard.node.resolve(name_or_id);
         *self.found.lock() = found;
         let allowed = self.may_have(name_or_id, found, options);
@@ -24,7 +24,7 @@ impl Caller<'_> {
     }
 
     /// Resolves a name or UUID, and fails if there is no such database.
-    pub(crate) fn resolved(
+    pub fn resolved(
         &self,
         name_or_id: &str,
         options: &RequestOptions,
@@ -36,7 +36,7 @@ impl Caller<'_> {
         }
     }
 
-    pub(crate) async fn database(
+    pub async fn database(
         &self,
         name_or_id: &str,
         options: &RequestOptions,

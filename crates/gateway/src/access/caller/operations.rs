@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::future::BoxFuture;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::{Gives, Performed, Rule, Target};
 use tidemark_protocol::{
@@ -17,7 +18,7 @@ use crate::usage;
 
 impl Caller<'_> {
     /// Performs an operation that changes nothing. `T` is the type of its result.
-    pub(crate) async fn ask<T: TryFrom<Performed>>(
+    pub async fn ask<T: TryFrom<Performed>>(
         &self,
         operation: Operation,
         options: &RequestOptions,
@@ -27,7 +28,7 @@ impl Caller<'_> {
     }
 
     /// Performs an operation that may change something, so that a late answer means an unknown outcome.
-    pub(crate) async fn change<T: TryFrom<Performed>>(
+    pub async fn change<T: TryFrom<Performed>>(
         &self,
         operation: Operation,
         options: &RequestOptions,
@@ -37,7 +38,7 @@ impl Caller<'_> {
     }
 
     /// Like [`Self::change`], for a job that has a deadline of its own.
-    pub(crate) async fn run<T: TryFrom<Performed>>(
+    pub async fn run<T: TryFrom<Performed>>(
         &self,
         operation: Operation,
         deadline: Deadline,
@@ -47,45 +48,47 @@ impl Caller<'_> {
         performed.await.map(Performed::into_result)
     }
 
-    async fn perform(
+    fn perform(
         &self,
         mut operation: Operation,
         deadline: Deadline,
         request: Option<RequestId>,
-    ) -> Result<Performed, Failure> {
-        let sent = count_output(&mut operation);
-        let rule = operation.rule();
-        let database = rule.target.database();
-        let mut rights = database.map(|it| self.rights(it));
-        if let Target::Template(from) = rule.target {
-            // Only the leader knows whether a template in another cell is suspended.
-            rights = Some(self.rights_on(&from.template));
-        }
-        let call = deadline.call(rights.unwrap_or(Rights::NONE), request);
-        self.check_rule(rule, call).await?;
-        let event = rule
-            .event
-            .map(|action| (action, self.object_of(rule.target)));
-        let work = self.guard.node.perform(call, operation);
-        let performed = match event {
-            Some((action, object)) => {
-                self.guard
-                    .audit
-                    .audited(action, self.who.clone(), object, work)
-                    .await
+    ) -> BoxFuture<'_, Result<Performed, Failure>> {
+        Box::pin(async move {
+            let sent = count_output(&mut operation);
+            let rule = operation.rule();
+            let database = rule.target.database();
+            let mut rights = database.map(|it| self.rights(it));
+            if let Target::Template(from) = rule.target {
+                // Only the leader knows whether a template in another cell is suspended.
+                rights = Some(self.rights_on(&from.template));
             }
-            None => work.await,
-        };
-        let used = match (&performed, sent) {
-            (Ok(Performed::Answer(import)), _) if !import.repeated => {
-                Some(usage::of_answer(&import.tally, 0))
+            let call = deadline.call(rights.unwrap_or(Rights::NONE), request);
+            self.check_rule(rule, call).await?;
+            let event = rule
+                .event
+                .map(|action| (action, self.object_of(rule.target)));
+            let work = self.guard.node.perform(call, operation);
+            let performed = match event {
+                Some((action, object)) => {
+                    self.guard
+                        .audit
+                        .audited(action, self.who.clone(), object, work)
+                        .await
+                }
+                None => work.await,
+            };
+            let used = match (&performed, sent) {
+                (Ok(Performed::Answer(import)), _) if !import.repeated => {
+                    Some(usage::of_answer(&import.tally, 0))
+                }
+                (_, sent) => sent.map(|bytes| usage::sent(0, bytes.load(Ordering::Relaxed))),
+            };
+            if let Some((database, used)) = database.zip(used) {
+                self.count_usage(database, &used);
             }
-            (_, sent) => sent.map(|bytes| usage::sent(0, bytes.load(Ordering::Relaxed))),
-        };
-        if let Some((database, used)) = database.zip(used) {
-            self.count_usage(database, &used);
-        }
-        performed
+            performed
+        })
     }
 
     async fn check_rule(&self, rule: Rule<'_>, call: Call) -> Result<(), Failure> {

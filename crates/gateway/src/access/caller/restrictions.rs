@@ -3,13 +3,11 @@
 
 use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::node::Performed;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right, Rights};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right, Rights, failure_texts};
 
 use super::Caller;
 use crate::access::Grants;
 use crate::access::audit::Object;
-
-const SUSPENDED: &str = "The database is suspended";
 
 /// A signed token's rights on one database.
 #[derive(Clone, Copy)]
@@ -37,18 +35,10 @@ impl From<Reason> for Failure {
                 FailureKind::Unauthenticated,
                 "The tokens of this database were rotated, so this one no longer opens it",
             ),
-            Reason::OnlyRead => Self::new(
-                FailureKind::Forbidden,
-                format!("{SUSPENDED}: it can only be read"),
-            ),
-            Reason::Suspended => Self::new(FailureKind::Forbidden, SUSPENDED),
+            Reason::OnlyRead => failure_texts::suspended_for_writes(),
+            Reason::Suspended => failure_texts::suspended(),
         }
     }
-}
-
-/// Whether this node or another has refused a request because its database is suspended.
-pub(crate) fn is_suspension(failure: &Failure) -> bool {
-    failure.message.contains(SUSPENDED)
 }
 
 impl Caller<'_> {
@@ -93,7 +83,7 @@ impl Caller<'_> {
     }
 
     /// Fails if a restriction has taken away the right to read a database. It records nothing.
-    pub(crate) fn check_restrictions(&self, database: DatabaseId) -> Result<(), Failure> {
+    pub fn check_restrictions(&self, database: DatabaseId) -> Result<(), Failure> {
         let may_read = self.rights(database).has(Right::Read);
         let reason = self.cached.lock().and_then(|it| it.reason);
         reason
@@ -102,7 +92,7 @@ impl Caller<'_> {
     }
 
     /// Fails unless the caller may mint a token with this right, on one database or else on all.
-    pub(crate) fn check_minting(
+    pub fn check_minting(
         &self,
         database: Option<(DatabaseId, &str)>,
         right: Right,
@@ -123,7 +113,7 @@ impl Caller<'_> {
     }
 
     /// Records that the token with this identifier was minted.
-    pub(crate) async fn audit_minting(&self, database: Option<(DatabaseId, &str)>, token: String) {
+    pub async fn audit_minting(&self, database: Option<(DatabaseId, &str)>, token: String) {
         let object = database.map_or_else(
             || Object::named("*"),
             |(uuid, name)| Object::database(Some(name.to_owned()), uuid),

@@ -20,7 +20,7 @@ use crate::usage;
 
 /// Whose statements are run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     Client,
     /// The gateway needs the answer for its own work, so they count as no usage.
     Gateway,
@@ -28,7 +28,7 @@ pub(crate) enum Purpose {
 
 impl Caller<'_> {
     /// Returns a request for [`Self::execute`], under the contract and the deadline of `options`.
-    pub(crate) fn statements(
+    pub fn statements(
         &self,
         database: DatabaseId,
         statements: Vec<Statement>,
@@ -46,14 +46,14 @@ impl Caller<'_> {
         })
     }
 
-    pub(crate) fn execute(
+    pub fn execute(
         &self,
         request: Execute,
     ) -> impl Future<Output = Result<Executed, Failure>> + Send {
         self.execute_for(Purpose::Client, request)
     }
 
-    pub(crate) fn execute_for(
+    pub fn execute_for(
         &self,
         purpose: Purpose,
         mut request: Execute,
@@ -92,10 +92,7 @@ impl Caller<'_> {
 
     /// A write transaction blocks other writers, so beginning one needs the right to write. The node checks the
     /// statements of all other transactions.
-    pub(crate) fn step(
-        &self,
-        mut step: Step,
-    ) -> impl Future<Output = Result<StepResult, Failure>> + Send {
+    pub fn step(&self, mut step: Step) -> impl Future<Output = Result<StepResult, Failure>> + Send {
         let database = step.database;
         let rights = self.rights(database);
         assert_eq!(step.call.rights, rights, "another caller's call");
@@ -149,7 +146,7 @@ impl Caller<'_> {
     }
 
     /// Undoes a transaction, unless it belongs to another token.
-    pub(crate) fn abandon(&self, database: DatabaseId, transaction: RequestId) {
+    pub fn abandon(&self, database: DatabaseId, transaction: RequestId) {
         let (name, holder) = ((database, transaction), self.holder(database));
         if holder.is_none_or(|holder| {
             self.guard

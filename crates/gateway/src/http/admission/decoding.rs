@@ -9,7 +9,7 @@ use axum::http::header::CONTENT_ENCODING;
 use axum::http::request::Parts;
 use bytes::{Buf, Bytes};
 use encoding_rs::{Encoding, UTF_8};
-use tidemark_host::budget::Holder;
+use futures_util::future::BoxFuture;
 use tidemark_host::on_thread;
 use tidemark_protocol::Failure;
 use tidemark_protocol::d1::malformed;
@@ -23,40 +23,42 @@ const STEP_BYTES: u64 = 256 << 10;
 const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "zstd", "br", "deflate", "compress"];
 
 impl Admission {
-    pub(super) async fn decode(
-        &self,
-        head: &Parts,
+    pub(super) fn decode<'r>(
+        &'r self,
+        head: &'r Parts,
         mut body: HeldBody,
-    ) -> Result<HeldBody, Failure> {
-        let is_compression = |name: &&str| COMPRESSIONS.contains(&name.to_lowercase().as_str());
-        if let Some(coding) = Coding::of(&body.bytes) {
-            body = self.decompress(head, coding, body.bytes.clone()).await?;
-        } else if let Some(name) =
-            header::list(&head.headers, CONTENT_ENCODING).find(is_compression)
-            && !matches!(body.bytes.trim_ascii_start(), [] | [b'{' | b'[', ..])
-        {
-            return Err(malformed(&format!(
-                "its Content-Encoding is {name}, and its body is neither gzip nor zstd: send one of these, or plain JSON"
-            )));
-        }
-        let Some((encoding, mark_bytes)) = Encoding::for_bom(&body.bytes) else {
-            return Ok(body);
-        };
-        body.bytes.advance(mark_bytes);
-        if encoding == UTF_8 {
-            return Ok(body);
-        }
-        let bytes = body.bytes.clone();
-        let text = self.blocking(move || {
-            let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes);
-            text.map(String::from)
-        });
-        let text = text
-            .await?
-            .ok_or_else(|| malformed(&"its body begins as UTF-16, but is not valid UTF-16"))?;
-        self.count_decoded(head, &mut body.counted, text.len())?;
-        body.bytes = text.into();
-        Ok(body)
+    ) -> BoxFuture<'r, Result<HeldBody, Failure>> {
+        Box::pin(async move {
+            let is_compression = |name: &&str| COMPRESSIONS.contains(&name.to_lowercase().as_str());
+            if let Some(coding) = Coding::of(&body.bytes) {
+                body = self.decompress(head, coding, body.bytes.clone()).await?;
+            } else if let Some(name) =
+                header::list(&head.headers, CONTENT_ENCODING).find(is_compression)
+                && !matches!(body.bytes.trim_ascii_start(), [] | [b'{' | b'[', ..])
+            {
+                return Err(malformed(&format!(
+                    "its Content-Encoding is {name}, and its body is neither gzip nor zstd: send one of these, or plain JSON"
+                )));
+            }
+            let Some((encoding, mark_bytes)) = Encoding::for_bom(&body.bytes) else {
+                return Ok(body);
+            };
+            body.bytes.advance(mark_bytes);
+            if encoding == UTF_8 {
+                return Ok(body);
+            }
+            let bytes = body.bytes.clone();
+            let text = self.blocking(move || {
+                let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes);
+                text.map(String::from)
+            });
+            let text = text
+                .await?
+                .ok_or_else(|| malformed(&"its body begins as UTF-16, but is not valid UTF-16"))?;
+            self.count_decoded(head, &mut body.counted, text.len())?;
+            body.bytes = text.into();
+            Ok(body)
+        })
     }
 
     async fn decompress(
@@ -102,7 +104,7 @@ impl Admission {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let _turn = self.budget.body_decoders.reserve(Holder::REQUEST, 1).await;
+        let _turn = self.budget.body_decoders.reserve(1).await;
         let done = on_thread(&*self.threads, job).await;
         done.ok_or_else(|| Failure::internal("the body could not be decoded"))
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
-use tidemark_host::budget::{Holder, Permit, WaitingPool};
+use tidemark_host::budget::{Permit, WaitingPool};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
@@ -30,7 +30,7 @@ const BYTES_PER_MS_MIN: u64 = 32;
 
 /// Why a large message is not read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub enum Refused {
     #[error("a large message came before a hello was accepted")]
     Stranger,
     #[error("a large message came too slowly")]
@@ -38,13 +38,13 @@ pub(crate) enum Refused {
 }
 
 /// A client's connection, below its WebSocket.
-pub(crate) struct Metered<T> {
+pub struct Metered<T> {
     io: T,
     /// Without it, no message waits for memory.
     pool: Option<WaitingPool>,
     message_bytes_max: usize,
     /// Strangers must not take the memory for which others wait.
-    pub(crate) takes_large_messages: bool,
+    pub takes_large_messages: bool,
     /// What was read from the connection, and not yet given to the library.
     ahead: Bytes,
     frames: Frames,
@@ -130,7 +130,7 @@ impl<T> Metered<T> {
     }
 
     /// Whether the next read waits for a large message, or for the memory for it.
-    pub(crate) fn has_large_message(&self) -> bool {
+    pub fn has_large_message(&self) -> bool {
         !matches!(self.state, State::Small)
     }
 
@@ -159,9 +159,7 @@ impl<T> Metered<T> {
             // A message in several frames does not announce its size.
             let announced = usize::try_from(message).ok().filter(|_| is_all);
             let (pool, bytes) = (pool.clone(), announced.unwrap_or(max));
-            *state = State::Waiting(Box::pin(async move {
-                pool.reserve(Holder::REQUEST, bytes).await
-            }));
+            *state = State::Waiting(Box::pin(async move { pool.reserve(bytes).await }));
             true
         })
     }

@@ -16,14 +16,14 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use super::{Io, Metered};
 
 /// How long a client may leave a frame unread while others wait for the memory of its socket.
-pub(crate) const SEND_WAIT: Duration = Duration::from_secs(10);
+pub const SEND_WAIT: Duration = Duration::from_secs(10);
 
 /// It is `None` only while it is made anew.
-pub(crate) struct Socket<T = Io>(Option<WebSocketStream<Metered<T>>>);
+pub struct Socket<T = Io>(Option<WebSocketStream<Metered<T>>>);
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Socket<T> {
     /// Large messages wait for room in `pool`, if there is one.
-    pub(crate) async fn new(io: T, config: WebSocketConfig, pool: Option<WaitingPool>) -> Self {
+    pub async fn new(io: T, config: WebSocketConfig, pool: Option<WaitingPool>) -> Self {
         let bytes_max = config.max_message_size.unwrap_or(usize::MAX);
         Self::open(Metered::new(io, pool, bytes_max), config).await
     }
@@ -35,7 +35,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Socket<T> {
 
     /// Frees the buffers of large frames, and releases the permit of a large message. Call it after each message, in either
     /// direction. After `None` the socket must be dropped.
-    pub(crate) async fn shrink(&mut self) -> Option<()> {
+    pub async fn shrink(&mut self) -> Option<()> {
         if !self.get_ref().has_idle_buffers() {
             return Some(());
         }
@@ -71,7 +71,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use futures_util::StreamExt;
-    use tidemark_host::budget::Holder;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
     use tokio_tungstenite::tungstenite::Message;
     use tokio_tungstenite::tungstenite::protocol::frame::Frame;
@@ -163,7 +162,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_library_gets_the_header_of_a_large_message_only_with_the_permit() {
         let (pool, (mut client, far)) = (WaitingPool::new(MAX), duplex(MAX));
-        let taken = pool.try_reserve(Holder::REQUEST, MAX);
+        let taken = pool.try_reserve(MAX);
         let (mut io, header) = (Metered::new(far, Some(pool), MAX), header(MAX));
         client.write_all(&header).await.unwrap();
         let mut got = vec![0; header.len()];
@@ -178,7 +177,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_fragment_that_makes_its_message_too_long_needs_the_permit_too() {
         let pool = WaitingPool::new(MAX);
-        let _taken = pool.try_reserve(Holder::REQUEST, MAX);
+        let _taken = pool.try_reserve(MAX);
         let (mut client, mut socket) = pair(Some(&pool), 2 * MAX).await;
         for (bytes, kind, is_last) in [(1, Data::Text, false), (MAX, Data::Continue, true)] {
             let frame = Frame::message(vec![b' '; bytes], OpCode::Data(kind), is_last);

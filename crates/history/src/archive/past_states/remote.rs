@@ -7,9 +7,9 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tidemark_archive::State;
 use tidemark_engine::{Database, Options, page_hash};
-use tidemark_host::budget::Holder;
 use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{Failure, LocalId, PAGE_SIZE, PageNo, Position};
 
@@ -36,43 +36,45 @@ pub trait RemoteState: Send + Sync + 'static {
 
 impl Archive {
     /// Like [`Archive::past_pages`], for a state in another cell.
-    pub async fn remote_pages(
-        &self,
-        remote: &dyn RemoteState,
+    pub fn remote_pages<'a>(
+        &'a self,
+        remote: &'a dyn RemoteState,
         present: Weak<Database>,
-    ) -> Result<PastPages, HistoryError> {
-        let downloads = &self.environment.budget.history_downloads;
-        let _permit = downloads
-            .reserve(Holder::REQUEST.of(remote.key().0), 1)
-            .await;
-        self.download_state(remote, present).await
+    ) -> BoxFuture<'a, Result<PastPages, HistoryError>> {
+        Box::pin(async move {
+            let downloads = &self.environment.budget.history_downloads;
+            let _permit = downloads.reserve(1).await;
+            self.download_state(remote, present).await
+        })
     }
 
     /// Like [`Archive::past_state`], for a state in another cell.
-    pub async fn remote_state(
+    pub fn remote_state(
         self: &Arc<Self>,
         remote: Box<dyn RemoteState>,
         present: Weak<Database>,
         options: Options,
-    ) -> Result<PastState, HistoryError> {
-        let (database, position) = remote.key();
-        let wanted = Wanted::new(database, position, None);
-        if let Some(state) = self.cached_state(&wanted).await {
-            return Ok(state);
-        }
-        let downloads = &self.environment.budget.history_downloads;
-        let permit = downloads.reserve(Holder::REQUEST.of(database), 1).await;
-        // The last holder of the permit may have downloaded the same state.
-        if let Some(state) = self.cached_state(&wanted).await {
-            return Ok(state);
-        }
-        let archive = Arc::clone(self);
-        let downloading = tokio::spawn(async move {
-            let _permit = permit;
-            let pages = archive.download_state(&*remote, present).await?;
-            archive.open_past_state(database, pages, options).await
-        });
-        downloading.await.map_err(|_| HistoryError::Stopped)?
+    ) -> BoxFuture<'_, Result<PastState, HistoryError>> {
+        Box::pin(async move {
+            let (database, position) = remote.key();
+            let wanted = Wanted::new(database, position, None);
+            if let Some(state) = self.cached_state(&wanted).await {
+                return Ok(state);
+            }
+            let downloads = &self.environment.budget.history_downloads;
+            let permit = downloads.reserve(1).await;
+            // The last holder of the permit may have downloaded the same state.
+            if let Some(state) = self.cached_state(&wanted).await {
+                return Ok(state);
+            }
+            let archive = Arc::clone(self);
+            let downloading = tokio::spawn(async move {
+                let _permit = permit;
+                let pages = archive.download_state(&*remote, present).await?;
+                archive.open_past_state(database, pages, options).await
+            });
+            downloading.await.map_err(|_| HistoryError::Stopped)?
+        })
     }
 
     async fn download_state(

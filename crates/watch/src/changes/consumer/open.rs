@@ -83,7 +83,7 @@ impl Consumer {
             told_stale: false,
             heartbeat_at,
             turn_wait: config.wait_max,
-            _counted: context.metrics.consumers.reserve_anyway(Holder::REQUEST, 1),
+            _counted: context.metrics.consumers.reserve_anyway(Holder::NODE, 1),
         };
         let may_be_present = match named {
             Some(cursor) => cursor.is_in_snapshot() && at == head,

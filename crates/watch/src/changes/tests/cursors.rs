@@ -173,7 +173,7 @@ fn buffer_forgets_the_entries_of_an_earlier_epoch() {
     let server = fixture.replica();
     let context = &server.changes.context;
     let [base, next, mut later] = [1, 1, 1].map(|count| fixture.insert(count).claimed());
-    let mut buffer = Buffer::new(context, Holder::REQUEST);
+    let mut buffer = Buffer::new(context, Holder::NODE);
     buffer.jump(base);
     let entry = EntryBuilder::new(context, Header::between(base, next));
     buffer.push(entry.finish().unwrap(), context);

@@ -1,7 +1,5 @@
 //! What rounds cost, and who pays.
 
-use tidemark_host::budget::Holder;
-
 use super::*;
 
 /// It reads at least 40,000 rows, and `SET_FIRST` does not change its answer.
@@ -81,7 +79,7 @@ async fn a_round_gives_way_after_its_turn_and_keeps_its_state() {
     let written = fixture.node.write("UPDATE t SET n = 1");
     settle().await;
     // The test queues as the round of another database does.
-    let turn = fixture.queries.0.turns.reserve(Holder::REQUEST, 1);
+    let turn = fixture.queries.0.turns.reserve(1);
     let (turn, ()) = tokio::join!(turn, fixture.threads.step());
     fixture.node.write("UPDATE t SET n = 2");
     fixture.threads.step().await;
@@ -128,7 +126,7 @@ async fn every_state_says_so_while_a_round_waits_long() {
     for client in &mut clients {
         client.state().await;
     }
-    let turn = fixture.queries.0.turns.reserve(Holder::REQUEST, 1).await;
+    let turn = fixture.queries.0.turns.reserve(1).await;
     let written = fixture.node.write(SET_FIRST);
     sleep(fixture.queries.0.config.lag_max / 2).await;
     assert_eq!(clients[0].poll().await, None);

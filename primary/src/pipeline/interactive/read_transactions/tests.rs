@@ -30,7 +30,7 @@ fn name(number: usize) -> RequestId {
 }
 
 fn statement(sql: &str) -> [Statement; 1] {
-    [crate::catalogue::statement(sql, [])]
+    [tidemark_catalogue::statement(sql, [])]
 }
 
 fn soon() -> Control {

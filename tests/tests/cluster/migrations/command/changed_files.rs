@@ -3,7 +3,7 @@
 use tidemark_tests::Cluster;
 
 use super::Project;
-use crate::PROGRAM;
+use crate::node_program;
 
 #[track_caller]
 fn assert_says(text: &str, part: &str) {
@@ -13,7 +13,7 @@ fn assert_says(text: &str, part: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_file_stops_later_ones_until_it_is_accepted() {
     let folder = tempfile::tempdir().expect("a folder");
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let project = Project {
         node: &cluster.primary,
         folder: folder.path(),
@@ -87,7 +87,7 @@ async fn changed_file_stops_later_ones_until_it_is_accepted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn file_that_is_mended_after_its_canary_reaches_no_other_database() {
     let folder = tempfile::tempdir().expect("a folder");
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let project = Project {
         node: &cluster.primary,
         folder: folder.path(),

@@ -3,14 +3,14 @@
 use tidemark_tests::Cluster;
 
 use super::Project;
-use crate::PROGRAM;
+use crate::node_program;
 
 const MINE: &str = "-- name: mine(after integer?)\nSELECT id, body, length(body) AS size FROM notes WHERE author = $sub;\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn statement_that_cannot_run_is_neither_passed_nor_released() {
     let (cluster, folder) = (
-        Cluster::start(PROGRAM, &[]).await,
+        Cluster::start(node_program(), &[]).await,
         tempfile::tempdir().expect("a folder"),
     );
     let project = Project {
@@ -79,7 +79,7 @@ async fn statement_that_cannot_run_is_neither_passed_nor_released() {
 #[tokio::test(flavor = "multi_thread")]
 async fn require_that_cannot_fail_is_refused_unless_it_is_released() {
     let folder = tempfile::tempdir().expect("a folder");
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let project = Project {
         node: &cluster.primary,
         folder: folder.path(),
@@ -133,7 +133,7 @@ async fn require_that_cannot_fail_is_refused_unless_it_is_released() {
 #[tokio::test(flavor = "multi_thread")]
 async fn guard_that_a_failed_migration_leaves_installed_is_named() {
     let folder = tempfile::tempdir().expect("a folder");
-    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let project = Project {
         node: &cluster.primary,
         folder: folder.path(),

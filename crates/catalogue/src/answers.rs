@@ -1,0 +1,361 @@
+//! The table `answers`: the first answers to operations on whole databases, by request id.
+//!
+//! An operation adds its row in the catalogue's transaction that carries it out. The request id is the table's key, so a
+//! second try cannot commit. The row of a deletion also has the ids of the database's last writes. If they
+//! are many, further rows have the older ones.
+//!
+//! A full disk or a message may have no room for all of these ids. A row that has lost its ids says so. Until a retry is too
+//! late, no database of that name can then tell a retry from a new write, and refuses both.
+//!
+//! The rows belong to a name, and go wherever a retry can go:
+//!
+//! - A move takes them to the target, in the transaction that opens the database there.
+//! - A cell tells them to the home with each notice. The registry has the same table, and answers if no cell has the name.
+//! - The home grants a name together with its rows.
+//!
+//! So the cell that owns a name has all its rows, also those of earlier databases.
+//!
+//! The deletion of the copy that a move left has a row too, under a hidden name. It counts only if the target is
+//! lost, which makes that deletion a real one.
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::env::Random;
+use tidemark_protocol::node::{FirstAnswer, Outcome};
+use tidemark_protocol::{
+    CatalogueEntry, DatabaseId, Failure, LocalId, RequestId, Statement, Value,
+};
+
+use crate::sql::{integer, json, pack_requests, statement, text, unpack_requests};
+use crate::tables::{Tables, malformed};
+
+/// For how long a retry must be recognized.
+const RETRY_MS: u64 = 15 * 60 * 1000;
+/// How long a row stays. What a retry does not need is for clocks that differ.
+pub const KEPT_MS: u64 = 3600 * 1000;
+/// The most writes in one row. They must fit into one value.
+pub const WRITES_MAX: usize = 100_000;
+/// The most rows that are read for one name.
+const ROWS_MAX: usize = 1000;
+/// The most bytes that are read for one message to or from the home.
+pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// The most bytes that are read for one name otherwise. They hold all writes that a database remembers.
+pub const NAME_BYTES_MAX: usize = 20 << 20;
+/// The size of a row, near enough.
+const BYTES: &str = "200 + length(outcome) + coalesce(length(writes), 0)";
+
+const SCHEMA: &str = "\
+CREATE TABLE IF NOT EXISTS answers(
+  request TEXT NOT NULL UNIQUE,
+  uuid TEXT NOT NULL,
+  name TEXT NOT NULL,
+  at_ms INTEGER NOT NULL,
+  outcome TEXT NOT NULL,
+  writes BLOB
+) STRICT;
+CREATE INDEX IF NOT EXISTS answers_by_name ON answers(name, at_ms);
+CREATE INDEX IF NOT EXISTS answers_by_time ON answers(at_ms);";
+/// The newest expired rows stay, in case the clock has jumped. Fewer keep a long list of writes.
+const FORGET: &str = "DELETE FROM answers WHERE rowid IN \
+    (SELECT rowid FROM answers WHERE at_ms < ? ORDER BY at_ms DESC LIMIT 1000 OFFSET 1000)";
+const FORGET_WRITES: &str = "UPDATE answers SET writes = NULL WHERE rowid IN \
+    (SELECT rowid FROM answers WHERE at_ms < ? AND length(writes) > 4096 ORDER BY at_ms DESC LIMIT 100 OFFSET 10)";
+
+/// A row of the table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AnswerRow {
+    request: RequestId,
+    uuid: DatabaseId,
+    name: String,
+    at_ms: u64,
+    /// An [`Outcome`] as JSON. It stays text, so that a node passes on what only a later version can read.
+    outcome: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    writes: Vec<RequestId>,
+    /// It stands for writes whose ids there was no room for. The table has an empty blob for that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lacks_writes: bool,
+}
+
+/// The ids of the last writes to a database that is about to be deleted.
+#[derive(Debug, Default)]
+pub struct LastWrites {
+    /// The newest is the first.
+    pub ids: Vec<RequestId>,
+    /// There was no room for the older ones.
+    pub is_cut: bool,
+}
+
+/// The last writes to the deleted databases of a name.
+#[derive(Debug)]
+pub struct EarlierWrites {
+    /// In ascending order.
+    pub ids: Vec<RequestId>,
+    /// Until this time, a retry may have an id that the list lacks.
+    pub cut_until_ms: u64,
+}
+
+/// What becomes of the rows that do not fit into the bytes that may be read.
+#[derive(Clone, Copy)]
+enum Rest {
+    LeftOut,
+    WithoutWrites,
+}
+
+impl AnswerRow {
+    pub fn new(request: RequestId, entry: &CatalogueEntry, outcome: &Outcome, now_ms: u64) -> Self {
+        Self {
+            request,
+            uuid: entry.uuid,
+            name: entry.final_name().to_owned(),
+            at_ms: now_ms,
+            outcome: serde_json::to_string(outcome).expect("plain fields"),
+            writes: Vec::new(),
+            lacks_writes: false,
+        }
+    }
+
+    /// Keeps the row of a given copy out of sight, until its move turns out to be lost.
+    #[must_use]
+    pub fn hidden(self, local: LocalId) -> Self {
+        let name = hidden_prefix(local) + &self.name;
+        Self { name, ..self }
+    }
+
+    /// Returns the statements that add the row. They fail their transaction if the request has one already. Other rows
+    /// expire by the time `expiry_ms`.
+    pub fn record(&self, expiry_ms: u64) -> Vec<Statement> {
+        let mut statements = prepare(expiry_ms);
+        statements.push(self.insert("INSERT"));
+        statements
+    }
+
+    /// Like [`AnswerRow::record`], for a deletion with its database's last `writes`.
+    pub fn record_deletion(
+        mut self,
+        writes: &LastWrites,
+        expiry_ms: u64,
+        random: &dyn Random,
+    ) -> Vec<Statement> {
+        let (mut statements, mut lists) = (prepare(expiry_ms), writes.ids.chunks(WRITES_MAX));
+        self.writes = lists.next().unwrap_or_default().to_vec();
+        statements.push(self.insert("INSERT"));
+        for older in lists.chain(writes.is_cut.then_some(&[][..])) {
+            self.lacks_writes = older.is_empty();
+            self.request = RequestId::from_bytes(random.bytes16());
+            (self.at_ms, self.writes) = (self.at_ms.saturating_sub(1), older.to_vec());
+            statements.push(self.insert("INSERT"));
+        }
+        statements
+    }
+
+    /// Returns the statement that replaces the outcome of a recorded request.
+    pub fn amend(&self) -> Statement {
+        let sql = "UPDATE answers SET outcome = ? WHERE request = ?";
+        statement(sql, [text(&self.outcome), text(self.request)])
+    }
+
+    fn insert(&self, verb: &str) -> Statement {
+        let row = [
+            text(self.request),
+            text(self.uuid),
+            text(&self.name),
+            integer(self.at_ms),
+            text(&self.outcome),
+            match self.writes.is_empty() && !self.lacks_writes {
+                true => Value::Null,
+                false => pack_requests(&self.writes),
+            },
+        ];
+        let sql = format!("{verb} INTO answers VALUES (?, ?, ?, ?, ?, ?)");
+        statement(&sql, row)
+    }
+
+    pub fn is_of(&self, request: Option<RequestId>) -> bool {
+        Some(self.request) == request
+    }
+
+    pub fn first_answer(&self) -> Result<FirstAnswer, Failure> {
+        Ok(FirstAnswer {
+            uuid: self.uuid,
+            name: self.name.clone(),
+            outcome: serde_json::from_str(&self.outcome).map_err(malformed)?,
+        })
+    }
+}
+
+fn prepare(expiry_ms: u64) -> Vec<Statement> {
+    let forget = |sql| statement(sql, [integer(expiry_ms.saturating_sub(KEPT_MS))]);
+    vec![statement(SCHEMA, []), forget(FORGET), forget(FORGET_WRITES)]
+}
+
+/// Returns the statements that add the rows of another cell, unless they are here already.
+pub fn adopt(rows: &[AnswerRow], expiry_ms: u64) -> Vec<Statement> {
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let mut statements = prepare(expiry_ms);
+    statements.extend(rows.iter().map(|row| row.insert("INSERT OR IGNORE")));
+    statements
+}
+
+fn hidden_prefix(local: LocalId) -> String {
+    format!("!given/{local}/")
+}
+
+/// Returns the statements that make the last writes to a given copy count as those of a deleted database.
+pub(crate) fn reveal(local: LocalId) -> [Statement; 2] {
+    let sql = "UPDATE answers SET name = substr(name, length(?1) + 1) WHERE instr(name, ?1) = 1";
+    [
+        statement(SCHEMA, []),
+        statement(sql, [text(hidden_prefix(local))]),
+    ]
+}
+
+/// Rewords the failure of a transaction whose request has a row already.
+pub fn reword(failure: Failure) -> Failure {
+    let taken = "UNIQUE constraint failed: answers.request";
+    if !failure.message.starts_with(taken) {
+        return failure;
+    }
+    let text = "an earlier request with this request id has taken effect, so this one did not run: \
+                give each new request a new id";
+    Failure::bad_request(text)
+}
+
+/// Reads the newest rows of a name from the catalogue or the registry. Beyond about `bytes_max` they lack their writes.
+pub async fn of_name(
+    tables: &dyn Tables,
+    database: LocalId,
+    name: &str,
+    bytes_max: usize,
+) -> Result<Vec<AnswerRow>, Failure> {
+    let condition = format!(
+        "rowid IN (SELECT rowid FROM answers WHERE name = ? ORDER BY at_ms DESC LIMIT {ROWS_MAX})"
+    );
+    let rows = select(
+        tables,
+        database,
+        &condition,
+        "at_ms DESC",
+        (bytes_max, Rest::WithoutWrites),
+        [text(name)],
+    )
+    .await?;
+    Ok(rows.into_iter().map(|(_, row)| row).collect())
+}
+
+/// Reads the row of a request from the catalogue or the registry.
+pub async fn of_request(
+    tables: &dyn Tables,
+    database: LocalId,
+    request: RequestId,
+) -> Result<Option<AnswerRow>, Failure> {
+    let mut rows = select(
+        tables,
+        database,
+        "request = ?",
+        "rowid",
+        (MESSAGE_BYTES_MAX, Rest::LeftOut),
+        [text(request)],
+    )
+    .await?;
+    Ok(rows.pop().map(|(_, row)| row))
+}
+
+/// Returns the time of the last deletion of a database of this name.
+pub async fn last_deletion_ms(tables: &dyn Tables, name: &str) -> Result<Option<u64>, Failure> {
+    let last = "rowid IN (SELECT rowid FROM answers WHERE name = ? AND outcome IN (?, ?) ORDER BY at_ms DESC LIMIT 1)";
+    let params = [
+        text(name),
+        json(&Outcome::Deleted),
+        json(&Outcome::DeletedWithoutHistory),
+    ];
+    let mut rows = select(
+        tables,
+        LocalId::CATALOGUE,
+        last,
+        "rowid",
+        (MESSAGE_BYTES_MAX, Rest::LeftOut),
+        params,
+    )
+    .await?;
+    Ok(rows.pop().map(|(_, row)| row.at_ms))
+}
+
+/// Reads the last writes to the deleted databases that had this name.
+pub async fn earlier_writes(tables: &dyn Tables, name: &str) -> Result<EarlierWrites, Failure> {
+    let condition = "name = ? AND writes IS NOT NULL";
+    let rows = select(
+        tables,
+        LocalId::CATALOGUE,
+        condition,
+        "at_ms DESC",
+        (NAME_BYTES_MAX, Rest::WithoutWrites),
+        [text(name)],
+    )
+    .await?;
+    let cut = rows.iter().filter(|(_, row)| row.lacks_writes);
+    let cut_until_ms = cut.map(|(_, row)| row.at_ms + RETRY_MS).max().unwrap_or(0);
+    let mut ids: Vec<_> = rows.into_iter().flat_map(|(_, row)| row.writes).collect();
+    ids.sort_unstable();
+    Ok(EarlierWrites { ids, cut_until_ms })
+}
+
+/// Reads some rows of these databases from the catalogue, after the row number `after`. Returns them with their numbers.
+pub async fn of_databases(
+    tables: &dyn Tables,
+    databases: &[(&str, DatabaseId)],
+    after: i64,
+) -> Result<Vec<(i64, AnswerRow)>, Failure> {
+    let condition =
+        "(name, uuid) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?)) AND +rowid > ?";
+    let params = [json(&databases), Value::Integer(after)];
+    select(
+        tables,
+        LocalId::CATALOGUE,
+        condition,
+        "rowid",
+        (MESSAGE_BYTES_MAX, Rest::LeftOut),
+        params,
+    )
+    .await
+}
+
+/// Reads the rows that meet a condition. They are whole as far as the first ones in `order` fit into `bytes_max`. Returns them
+/// with their numbers, in the order of those.
+async fn select<const N: usize>(
+    tables: &dyn Tables,
+    database: LocalId,
+    condition: &str,
+    order: &str,
+    (bytes_max, rest): (usize, Rest),
+    params: [Value; N],
+) -> Result<Vec<(i64, AnswerRow)>, Failure> {
+    let exists = statement("SELECT 1 FROM sqlite_schema WHERE name = 'answers'", []);
+    if tables.read(database, exists).await?.is_empty() {
+        return Ok(Vec::new());
+    }
+    let is_wanted = match rest {
+        Rest::LeftOut => "fits",
+        Rest::WithoutWrites => "true",
+    };
+    let sql = format!(
+        "SELECT number, json_object('request', request, 'uuid', uuid, 'name', name, 'at_ms', at_ms, 'outcome', outcome), \
+         iif(fits OR length(writes) IS NULL, writes, x'') FROM \
+           (SELECT rowid AS number, sum({BYTES}) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) <= {bytes_max} AS fits \
+            FROM answers WHERE {condition}) \
+         CROSS JOIN answers ON answers.rowid = number WHERE {is_wanted} ORDER BY number"
+    );
+    let parse = |row: &Vec<Value>| {
+        let [Value::Integer(number), Value::Text(row), writes] = row.as_slice() else {
+            return Err(malformed("a row of the table 'answers'"));
+        };
+        let mut row: AnswerRow = serde_json::from_str(row).map_err(malformed)?;
+        if let Value::Blob(writes) = writes {
+            (row.writes, row.lacks_writes) = (unpack_requests(writes), writes.is_empty());
+        }
+        Ok((*number, row))
+    };
+    let rows = tables.read(database, statement(&sql, params)).await?;
+    rows.iter().map(parse).collect()
+}

@@ -1,0 +1,178 @@
+//! Where the old epoch of each database ended when its cluster was restored.
+//!
+//! Any position of a later epoch counts as having reached those of earlier ones. That is wrong for the writes that a restore
+//! did not bring back. This record identifies lost positions beyond the end. For a position before the end, only the history
+//! can decide.
+
+use std::collections::{BTreeMap, HashMap};
+
+use foldhash::fast::FixedState;
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::catalogue::EpochEnd;
+use tidemark_protocol::{Epoch, Failure, FailureKind, LocalId, Position, Seq};
+
+/// What the restores of a cluster did to one state of a database.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fate {
+    /// It is the state that a restore brought back, or has a lower sequence number. In the second case it may still be of another
+    /// line: see [`Catalogue::ancestry_query`](crate::Catalogue::ancestry_query).
+    Kept,
+    /// A restore did not bring it back.
+    Lost {
+        /// The state that the restore brought back instead.
+        end: Position,
+    },
+    /// No restore after it is on record: there was none, or an earlier version made it.
+    Unrecorded,
+}
+
+/// The question whether a database went through `state` on its way to `end`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct AncestryQuery {
+    /// The database.
+    pub database: LocalId,
+    /// A state of an epoch that has ended.
+    pub state: Position,
+    /// The later state of that epoch that a restore brought back.
+    pub end: Position,
+}
+
+impl AncestryQuery {
+    /// Returns the query, if `state` is before `end`. Every line begins with the empty database, so that needs none.
+    pub(crate) fn between(database: LocalId, state: Position, end: Position) -> Option<Self> {
+        (state.seq != Seq::ZERO && !state.reached(&end)).then_some(Self {
+            database,
+            state,
+            end,
+        })
+    }
+}
+
+/// Returns the failure for a bookmark of `wanted`, which a restore to `end` did not bring back.
+pub fn lost_bookmark(wanted: Position, end: Position) -> Failure {
+    let text = format!(
+        "bookmark names position {wanted}, which was lost: the cluster was restored with this database at \
+         {end}, which does not build on it; begin a new session"
+    );
+    Failure::new(FailureKind::LostBookmark, text)
+}
+
+/// All ends, by database and by the epoch that followed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ends(HashMap<LocalId, BTreeMap<Epoch, Position>, FixedState>);
+
+impl Ends {
+    pub(crate) fn of(all: impl Iterator<Item = EpochEnd>) -> Self {
+        let mut ends = Self::default();
+        for end in all {
+            let of_database = ends.0.entry(end.database).or_default();
+            of_database.insert(end.next, end.position);
+        }
+        ends
+    }
+
+    pub(crate) fn of_database(&self, database: LocalId) -> Vec<EpochEnd> {
+        let ends = self.0.get(&database).into_iter().flatten();
+        let end = |(&next, &position)| EpochEnd {
+            database,
+            position,
+            next,
+        };
+        ends.map(end).collect()
+    }
+
+    pub(crate) fn fate(&self, database: LocalId, state: Position) -> Fate {
+        match self.end_for(database, state) {
+            Some(end) if state == end || state.age(&end).is_lt() => Fate::Kept,
+            Some(end) => Fate::Lost { end },
+            None => Fate::Unrecorded,
+        }
+    }
+
+    /// Returns the end that a state is compared with.
+    ///
+    /// Walks back from the newest restore. One that began with an older epoch passes over the restores in between.
+    pub(crate) fn end_for(&self, database: LocalId, state: Position) -> Option<Position> {
+        let mut newest = Epoch(u32::MAX);
+        for (next, end) in self.0.get(&database).into_iter().flatten().rev() {
+            if *next <= state.epoch {
+                break;
+            }
+            if *next > newest {
+                continue;
+            }
+            if end.epoch <= state.epoch {
+                return Some(*end);
+            }
+            newest = end.epoch;
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::StateChecksum;
+
+    use super::*;
+
+    const DB: LocalId = LocalId::from_bytes([1; 16]);
+
+    fn at(epoch: u32, seq: u64) -> Position {
+        Position {
+            epoch: Epoch(epoch),
+            seq: Seq(seq),
+            checksum: StateChecksum(seq),
+        }
+    }
+
+    /// The restores as `(end, next epoch)`, read back from their settings.
+    fn ends(restores: &[(Position, u32)]) -> Ends {
+        Ends::of(restores.iter().map(|(position, next)| {
+            let end = EpochEnd {
+                database: DB,
+                position: *position,
+                next: Epoch(*next),
+            };
+            let (key, value) = end.setting();
+            EpochEnd::parse(&key, &value).expect("a setting")
+        }))
+    }
+
+    #[test]
+    fn states_beyond_or_beside_the_end_are_lost() {
+        let ends = ends(&[(at(1, 5), 10), (at(10, 8), 20)]);
+        let beside = Position {
+            checksum: StateChecksum(0),
+            ..at(1, 5)
+        };
+        for (state, fate) in [
+            (at(1, 4), Fate::Kept),
+            (at(1, 5), Fate::Kept),
+            (beside, Fate::Lost { end: at(1, 5) }),
+            (at(1, 6), Fate::Lost { end: at(1, 5) }),
+            (at(10, 8), Fate::Kept),
+            (at(10, 9), Fate::Lost { end: at(10, 8) }),
+            (at(20, 99), Fate::Unrecorded),
+        ] {
+            assert_eq!(ends.fate(DB, state), fate, "{state}");
+        }
+        assert_eq!(ends.fate(LocalId::CATALOGUE, at(1, 6)), Fate::Unrecorded);
+    }
+
+    /// The second restore brought back what the first had lost, and lost what was written in between.
+    #[test]
+    fn restore_of_an_older_epoch_passes_over_the_one_in_between() {
+        let ends = ends(&[(at(1, 5), 10), (at(1, 9), 20)]);
+        assert_eq!(ends.fate(DB, at(1, 7)), Fate::Kept);
+        assert_eq!(ends.fate(DB, at(10, 6)), Fate::Lost { end: at(1, 9) });
+    }
+
+    #[test]
+    fn nothing_is_said_of_a_restore_that_left_no_record() {
+        assert_eq!(
+            ends(&[(at(10, 8), 20)]).fate(DB, at(1, 99)),
+            Fate::Unrecorded
+        );
+    }
+}

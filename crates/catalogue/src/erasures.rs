@@ -1,0 +1,137 @@
+//! The catalogue's table of erased databases, with a row for each local id. The first erasure creates it.
+//!
+//! Its rows stay for ever: a voter or a backup may come back with the files after any time.
+
+use std::collections::HashSet;
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::attributes::Attributes;
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Statement, Value};
+
+use crate::settings::ERASURES;
+use crate::sql::{statement, text};
+use crate::tables::Tables;
+
+const SCHEMA: &str = "\
+CREATE TABLE IF NOT EXISTS erasures(
+  number INTEGER PRIMARY KEY NOT NULL,
+  id TEXT NOT NULL UNIQUE,
+  uuid TEXT NOT NULL,
+  record TEXT NOT NULL
+) STRICT";
+const INDEX: &str = "CREATE INDEX IF NOT EXISTS erasures_by_uuid ON erasures(uuid)";
+
+/// What a cell knows about one local id of a database.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Record {
+    pub id: LocalId,
+    pub uuid: DatabaseId,
+    pub name: String,
+    pub state: State,
+    /// When it was created, in milliseconds since 1970.
+    pub created_ms: Option<u64>,
+    /// This is the time at which a client deleted the database, in milliseconds since 1970.
+    pub deleted_ms: Option<u64>,
+    /// The UUIDs that it had before it was undeleted, as far as they are known.
+    pub former: Vec<DatabaseId>,
+    /// See [`Attributes::ancestors`].
+    pub ancestors: Vec<DatabaseId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    /// Clients use it.
+    Visible,
+    /// It is listed, but is being created or is a copy that a move makes or has left.
+    Invisible,
+    /// It is no longer listed. The log, the history and the backup may have it.
+    Gone,
+    Erased,
+}
+
+impl Record {
+    pub fn new(id: LocalId, uuid: DatabaseId, name: &str, attributes: &Attributes) -> Self {
+        Self {
+            id,
+            uuid,
+            name: name.to_owned(),
+            state: State::Gone,
+            created_ms: None,
+            deleted_ms: None,
+            former: Vec::from_iter(attributes.first_uuid),
+            ancestors: attributes.ancestors.clone(),
+        }
+    }
+}
+
+/// Returns the statements that mark these local ids as erased, except any that is listed.
+pub fn mark(records: Vec<Record>) -> Vec<Statement> {
+    let insert = "INSERT OR IGNORE INTO erasures(id, uuid, record) SELECT ?1, ?2, ?3 \
+                  WHERE NOT EXISTS (SELECT 1 FROM databases WHERE uuid = ?1)";
+    let count = "INSERT OR REPLACE INTO settings(key, value) SELECT ?, coalesce(max(number), 0) FROM erasures";
+    let mut statements = vec![statement(SCHEMA, []), statement(INDEX, [])];
+    statements.extend(records.into_iter().map(|mut record| {
+        record.state = State::Erased;
+        let json = serde_json::to_string(&record).expect("plain data");
+        statement(insert, [text(record.id), text(record.uuid), text(json)])
+    }));
+    statements.push(statement(count, [text(ERASURES)]));
+    statements
+}
+
+/// Runs a query of one column, unless the table is missing.
+async fn select(tables: &dyn Tables, query: Statement) -> Result<Vec<Value>, Failure> {
+    if tables.catalogue().is_none_or(|it| it.erasures() == 0) {
+        return Ok(Vec::new());
+    }
+    Ok(tables.read(LocalId::CATALOGUE, query).await?.concat())
+}
+
+fn parsed<T>(value: &Value, parse: impl Fn(&str) -> Option<T>) -> Result<T, Failure> {
+    let parsed = match value {
+        Value::Text(text) => parse(text),
+        Value::Null | Value::Integer(_) | Value::Real(_) | Value::Blob(_) => None,
+    };
+    parsed.ok_or_else(|| {
+        Failure::internal(format!("the catalogue lists an erasure badly: {value:?}"))
+    })
+}
+
+/// Returns the records in which this name or UUID occurs.
+pub async fn mentioning(tables: &dyn Tables, key: &str) -> Result<Vec<Record>, Failure> {
+    let sql = "SELECT record FROM erasures WHERE instr(record, ?)";
+    let rows = select(tables, statement(sql, [text(format!("\"{key}\""))])).await?;
+    rows.iter()
+        .map(|it| parsed(it, |json| serde_json::from_str(json).ok()))
+        .collect()
+}
+
+/// Returns all local ids that are erased.
+pub async fn local_ids(tables: &dyn Tables) -> Result<HashSet<LocalId>, Failure> {
+    let rows = select(tables, statement("SELECT id FROM erasures", [])).await?;
+    rows.iter()
+        .map(|it| parsed(it, |id| id.parse().ok()))
+        .collect()
+}
+
+/// Returns the number of the newest erasure of any of these local ids.
+pub async fn newest_number(tables: &dyn Tables, ids: &[LocalId]) -> Result<Option<u64>, Failure> {
+    let sql = "SELECT max(number) FROM erasures WHERE id IN (SELECT value FROM json_each(?))";
+    let rows = select(tables, statement(sql, [text(serde_json::json!(ids))])).await?;
+    Ok(match rows[..] {
+        [Value::Integer(number)] => number.try_into().ok(),
+        _ => None,
+    })
+}
+
+/// Fails if the database was erased.
+pub async fn refuse_erased(tables: &dyn Tables, uuid: DatabaseId) -> Result<(), Failure> {
+    let query = statement("SELECT 1 FROM erasures WHERE uuid = ?", [text(uuid)]);
+    if select(tables, query).await?.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::bad_request(format!(
+        "database {uuid} was erased, so nothing can bring it back"
+    )))
+}

@@ -1,0 +1,398 @@
+//! The part of the catalogue that every node keeps in memory.
+
+mod reader;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use foldhash::fast::FixedState;
+use tidemark_protocol::catalogue::{EpochEnd, Origin};
+use tidemark_protocol::clock::ClockStep;
+use tidemark_protocol::cluster::Counted;
+use tidemark_protocol::embedded::Generations;
+use tidemark_protocol::node::RevokedToken;
+use tidemark_protocol::placement::Cells;
+use tidemark_protocol::{
+    BookmarkKey, CatalogueEntry, ClusterId, DatabaseId, Failure, Incarnation, LocalId, NodeId,
+    Position, Region,
+};
+
+pub use self::reader::{CatalogueReader, CatalogueReading};
+use crate::epoch_ends::{AncestryQuery, Ends, Fate, lost_bookmark};
+use crate::members::MemberEntry;
+use crate::settings::Former;
+
+/// The catalogue at one position, in memory.
+#[derive(Clone, Debug)]
+pub struct Catalogue {
+    by_id: HashMap<LocalId, Arc<CatalogueEntry>, FixedState>,
+    by_name: BTreeMap<Arc<str>, Arc<CatalogueEntry>>,
+    /// The local ids of the visible databases that have moved, by UUID.
+    moved: BTreeMap<DatabaseId, LocalId>,
+    ends: Arc<Ends>,
+    /// The number of databases of each jurisdiction that has any.
+    jurisdictions: BTreeMap<String, usize>,
+    rest: Rest,
+}
+
+/// What is read whole each time: little.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Rest {
+    bookmark_key: BookmarkKey,
+    primary_region: Region,
+    members: BTreeMap<NodeId, MemberEntry>,
+    regions: BTreeMap<Incarnation, Region>,
+    changes: Option<u64>,
+    erasures: u64,
+    clock_steps: Vec<ClockStep>,
+    cells: Option<Arc<Cells>>,
+    /// By identifier: when they expire.
+    revoked: BTreeMap<String, Option<u64>>,
+    /// By the name of the database.
+    embedded: BTreeMap<String, Generations>,
+    /// By the undeleted database.
+    former: BTreeMap<LocalId, Former>,
+    /// By the branch.
+    origins: BTreeMap<LocalId, Origin>,
+}
+
+/// What is different in a newer catalogue.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CatalogueChanges {
+    databases: Vec<(LocalId, Option<Arc<CatalogueEntry>>)>,
+    rest: Rest,
+}
+
+impl CatalogueChanges {
+    /// The cells as the newer catalogue lists them.
+    pub fn cells(&self) -> Option<&Arc<Cells>> {
+        self.rest.cells.as_ref()
+    }
+
+    /// Databases that were made, edited or deleted, with what is listed of them now. One may be named twice.
+    pub fn databases(&self) -> impl Iterator<Item = (LocalId, Option<&CatalogueEntry>)> {
+        self.databases
+            .iter()
+            .map(|(database, entry)| (*database, entry.as_deref()))
+    }
+}
+
+/// The catalogue's rows are not what they should be.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CatalogueError {
+    /// A setting is missing or of the wrong type.
+    #[error("the catalogue has no usable setting '{key}'")]
+    Setting {
+        /// The key.
+        key: &'static str,
+    },
+    /// A row of `databases` is malformed.
+    #[error("the catalogue lists a database badly: {row}")]
+    Row {
+        /// The row.
+        row: String,
+    },
+    /// A row of `members` is malformed.
+    #[error("the catalogue lists a member badly: {row}")]
+    Member {
+        /// The row.
+        row: String,
+    },
+}
+
+impl Catalogue {
+    fn new(entries: Vec<CatalogueEntry>, ends: Ends, rest: Rest) -> Self {
+        let mut catalogue = Self {
+            by_id: HashMap::default(),
+            by_name: BTreeMap::new(),
+            moved: BTreeMap::new(),
+            ends: Arc::new(ends),
+            jurisdictions: BTreeMap::new(),
+            rest,
+        };
+        for entry in entries {
+            catalogue.insert(Arc::new(entry));
+        }
+        catalogue
+    }
+
+    fn insert(&mut self, entry: Arc<CatalogueEntry>) {
+        if let Some(name) = &entry.jurisdiction {
+            *self.jurisdictions.entry(name.clone()).or_default() += 1;
+        }
+        self.by_name
+            .insert(entry.name.as_str().into(), Arc::clone(&entry));
+        if entry.has_moved() && entry.is_visible() {
+            self.moved.insert(entry.uuid, entry.id);
+        }
+        self.by_id.insert(entry.id, entry);
+    }
+
+    /// Takes the changes since this one was read.
+    pub fn apply(&mut self, changes: &CatalogueChanges) {
+        for (database, entry) in &changes.databases {
+            let old = self.by_id.remove(database);
+            let jurisdiction = old.as_ref().and_then(|old| old.jurisdiction.as_ref());
+            if let Some(count) = jurisdiction.and_then(|name| self.jurisdictions.get_mut(name)) {
+                *count -= 1;
+            }
+            if let Some(old) = old.as_ref().filter(|old| self.local(old.uuid) == old.id) {
+                self.moved.remove(&old.uuid);
+            }
+            // Its name may be another's by now.
+            let named = old.filter(|old| self.get_named(&old.name) == Some(*database));
+            if let Some(old) = named {
+                self.by_name.remove(old.name.as_str());
+            }
+            if let Some(entry) = entry {
+                self.insert(Arc::clone(entry));
+            }
+        }
+        self.jurisdictions.retain(|_, count| *count > 0);
+        self.rest = changes.rest.clone();
+    }
+
+    /// Number of the newest change that this has, for [`CatalogueReader::since`]. `None`: none are numbered yet, see
+    /// [`CHANGES_SCHEMA`](crate::changes::CHANGES_SCHEMA).
+    pub fn changes(&self) -> Option<u64> {
+        self.rest.changes
+    }
+
+    /// Returns the databases whose restrictions a newer reading changes.
+    pub fn with_other_restrictions(&self, reading: &CatalogueReading) -> Vec<LocalId> {
+        let changed = |entry: &CatalogueEntry| {
+            let before = self.get(entry.id)?.attributes.restrictions;
+            (before != entry.attributes.restrictions).then_some(entry.id)
+        };
+        match reading {
+            CatalogueReading::Whole(new) => new.entries().filter_map(changed).collect(),
+            CatalogueReading::Changes(new) => {
+                new.databases().filter_map(|it| changed(it.1?)).collect()
+            }
+            CatalogueReading::Lost => Vec::new(),
+        }
+    }
+
+    /// The number of the newest erasure that this cell has recorded, or 0.
+    pub fn erasures(&self) -> u64 {
+        self.rest.erasures
+    }
+
+    /// The entry of a database, by its local id.
+    pub fn get(&self, database: LocalId) -> Option<&CatalogueEntry> {
+        self.by_id.get(&database).map(|entry| &**entry)
+    }
+
+    /// Like [`Self::get`], but not for a hidden row.
+    pub fn owned(&self, database: LocalId) -> Option<&CatalogueEntry> {
+        let entry = self.get(database);
+        entry.filter(|entry| !entry.is_hidden())
+    }
+
+    /// The entry of a visible database, by UUID or name.
+    pub fn find(&self, name_or_id: &str) -> Option<&CatalogueEntry> {
+        let by_uuid = |uuid| self.get(self.local(uuid)).filter(|it| it.uuid == uuid);
+        let entry = name_or_id.parse().ok().and_then(by_uuid);
+        let entry = entry.or_else(|| self.by_name.get(name_or_id).map(|entry| &**entry));
+        entry.filter(|entry| entry.is_visible())
+    }
+
+    /// The local id of a visible database, by UUID or name.
+    pub fn resolve(&self, name_or_id: &str) -> Option<LocalId> {
+        Some(self.find(name_or_id)?.id)
+    }
+
+    /// The local id of a visible database. Any other UUID is returned as it is.
+    pub fn local(&self, uuid: DatabaseId) -> LocalId {
+        self.moved
+            .get(&uuid)
+            .copied()
+            .unwrap_or(LocalId::first(uuid))
+    }
+
+    /// The UUID of a listed database. Any other local id is returned as it is.
+    pub fn uuid_of(&self, database: LocalId) -> DatabaseId {
+        self.get(database)
+            .map_or(database.uuid_if_first(), |entry| entry.uuid)
+    }
+
+    /// The cells of the cluster, unless it never had more than one.
+    pub fn cells(&self) -> Option<&Arc<Cells>> {
+        self.rest.cells.as_ref()
+    }
+
+    /// Where the old epochs of a database ended.
+    pub fn epoch_ends(&self, database: LocalId) -> Vec<EpochEnd> {
+        self.ends.of_database(database)
+    }
+
+    fn get_named(&self, name: &str) -> Option<LocalId> {
+        self.by_name.get(name).map(|entry| entry.id)
+    }
+
+    /// All entries, by name: what nodes hold.
+    pub fn entries(&self) -> impl Iterator<Item = &CatalogueEntry> {
+        self.by_name.values().map(|entry| &**entry)
+    }
+
+    /// Those that requests can find, by name.
+    pub fn finished(&self) -> impl Iterator<Item = &CatalogueEntry> {
+        self.entries().skip_while(|entry| !entry.is_visible())
+    }
+
+    /// Those that have no content yet: somebody is at it, or it will never come.
+    pub fn unfinished(&self) -> impl Iterator<Item = &CatalogueEntry> {
+        self.invisible().filter(|entry| entry.is_unfinished())
+    }
+
+    /// The hidden rows.
+    pub fn hidden(&self) -> impl Iterator<Item = &CatalogueEntry> {
+        self.invisible().filter(|entry| !entry.is_unfinished())
+    }
+
+    /// The hidden and the unfinished rows.
+    pub fn invisible(&self) -> impl Iterator<Item = &CatalogueEntry> {
+        self.entries().take_while(|entry| !entry.is_visible())
+    }
+
+    /// Number of databases.
+    pub fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// The key of the check in bookmarks.
+    pub fn bookmark_key(&self) -> &BookmarkKey {
+        &self.rest.bookmark_key
+    }
+
+    /// The cluster that it is the catalogue of.
+    pub fn cluster(&self) -> ClusterId {
+        self.rest.bookmark_key.cluster()
+    }
+
+    /// The jurisdictions that listed databases have.
+    pub fn jurisdictions(&self) -> impl Iterator<Item = &String> {
+        self.jurisdictions.keys()
+    }
+
+    /// The regions that are on record for present and former members.
+    pub fn regions(&self) -> &BTreeMap<Incarnation, Region> {
+        &self.rest.regions
+    }
+
+    /// The region of the cell's first leader.
+    pub fn primary_region(&self) -> &Region {
+        &self.rest.primary_region
+    }
+
+    /// Returns the steps that the time of the cell's leaders has made.
+    pub fn clock_steps(&self) -> &[ClockStep] {
+        &self.rest.clock_steps
+    }
+
+    /// Whether the signed token of this identifier was called back.
+    pub fn is_revoked(&self, token: &str) -> bool {
+        self.rest.revoked.contains_key(token)
+    }
+
+    /// All that were called back, also some that have expired since.
+    pub fn revoked(&self) -> impl Iterator<Item = RevokedToken> {
+        let revoked = self.rest.revoked.iter();
+        revoked.map(|(id, expires)| RevokedToken {
+            id: id.clone(),
+            expires: *expires,
+        })
+    }
+
+    /// What is on record of the embedded replicas of a database, or of one that had this name before.
+    pub fn generations(&self, name: &str) -> Option<Generations> {
+        self.rest.embedded.get(name).copied()
+    }
+
+    /// What a database was before each time that it was undeleted, newest first.
+    pub fn former(&self, database: LocalId) -> impl Iterator<Item = &Former> {
+        let all = &self.rest.former;
+        std::iter::successors(all.get(&database), |former| all.get(&former.id)).take(all.len())
+    }
+
+    /// All databases that were undeleted, also those that are deleted again, with what each was before.
+    pub fn undeleted(&self) -> impl Iterator<Item = (LocalId, &Former)> {
+        let all = self.rest.former.iter();
+        all.map(|(database, former)| (*database, former))
+    }
+
+    /// What a branch begins with, if it got its name before its content. A copy of it that is empty must not be read.
+    pub fn origin(&self, database: LocalId) -> Option<Origin> {
+        self.rest.origins.get(&database).copied()
+    }
+
+    /// The listed databases that have an [`Origin`], whether or not they have their content by now.
+    pub fn origins(&self) -> impl Iterator<Item = (LocalId, Origin)> {
+        let origins = self.rest.origins.iter();
+        let listed = origins.filter(|(branch, _)| self.by_id.contains_key(branch));
+        listed.map(|(branch, origin)| (*branch, *origin))
+    }
+
+    /// Returns what the restores of the cluster did to a state of a database.
+    pub fn fate(&self, database: LocalId, state: Position) -> Fate {
+        self.ends.fate(database, state)
+    }
+
+    /// Returns what the history must confirm before a state counts as kept. `None`: [`Self::fate`] says all that can be known.
+    pub fn ancestry_query(&self, database: LocalId, state: Position) -> Option<AncestryQuery> {
+        AncestryQuery::between(database, state, self.ends.end_for(database, state)?)
+    }
+
+    /// Fails if the recovery of the cell lost this position. For an older position, returns the ancestry query that decides.
+    pub fn check_kept(
+        &self,
+        database: LocalId,
+        wanted: Position,
+    ) -> Result<Option<AncestryQuery>, Failure> {
+        let Some(end) = self.ends.end_for(database, wanted) else {
+            return Ok(None);
+        };
+        if wanted != end && wanted.reached(&end) {
+            return Err(lost_bookmark(wanted, end));
+        }
+        Ok(AncestryQuery::between(database, wanted, end))
+    }
+
+    /// What is on record of a node of the cell.
+    pub fn member(&self, node: NodeId) -> Option<&MemberEntry> {
+        self.rest.members.get(&node)
+    }
+}
+
+/// Adds up the sequence numbers of the counted databases. `total` is the sum over all copies of a node, and `seq` looks up one copy's.
+pub fn count_commits(
+    counted: Counted<'_>,
+    catalogue: Option<&Catalogue>,
+    total: u64,
+    seq: impl Fn(LocalId) -> Option<u64>,
+) -> u64 {
+    match counted {
+        Counted::All => {
+            let hidden = catalogue.into_iter().flat_map(Catalogue::invisible);
+            total.saturating_sub(hidden.filter_map(|entry| seq(entry.id)).sum())
+        }
+        Counted::Listed(listed) => {
+            let local = |&uuid| catalogue.map_or(LocalId::first(uuid), |it| it.local(uuid));
+            listed.iter().map(local).filter_map(seq).sum()
+        }
+        Counted::Matching(matches) => {
+            let entries = catalogue.into_iter().flat_map(Catalogue::finished);
+            let entries = entries.filter(|entry| matches(entry.uuid, &entry.name));
+            entries.filter_map(|entry| seq(entry.id)).sum()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

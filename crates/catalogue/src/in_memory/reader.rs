@@ -1,0 +1,332 @@
+//! Turns the rows of the catalogue into a [`Catalogue`], or into what is different from one read earlier.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tidemark_protocol::catalogue::{EpochEnd, Origin};
+use tidemark_protocol::clock::ClockStep;
+use tidemark_protocol::embedded::Generations;
+use tidemark_protocol::placement::{CellEntry, Cells};
+use tidemark_protocol::render::{AnswerLimit, ResultSink};
+use tidemark_protocol::{
+    BookmarkKey, CatalogueEntry, CellId, Incarnation, LocalId, Region, Statement, Value, ValueRef,
+};
+
+use super::{Catalogue, CatalogueChanges, CatalogueError, Rest};
+use crate::databases::{bad_row, entry};
+use crate::epoch_ends::Ends;
+use crate::members::member;
+use crate::settings::{
+    BOOKMARK_KEY, CELL, CHANGES, CLOCK_STEP, EMBEDDED, ERASURES, FORMER, Former, ORIGIN, OWN_CELL,
+    PRIMARY_REGION, REGION, REVOKED,
+};
+use crate::sql::{as_number, as_text};
+
+const READ_SETTINGS: &str = "SELECT key, value FROM settings";
+/// All settings but those of which each database may have one: `0` is the character after `/`.
+const READ_FEW_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'attributes/' \
+                                 UNION ALL SELECT key, value FROM settings WHERE key >= 'attributes0' AND key < 'ended/' \
+                                 UNION ALL SELECT key, value FROM settings WHERE key >= 'ended0' AND key < 'size_limit/' \
+                                 UNION ALL SELECT key, value FROM settings WHERE key >= 'size_limit0'";
+const READ_MEMBERS: &str = "SELECT node, incarnation, url, joined_at, left_at FROM members";
+/// The columns are not named, because a cluster of one cell lacks the last two.
+const READ_DATABASES: &str = "SELECT (SELECT value FROM settings WHERE key = 'size_limit/' || uuid), \
+                              (SELECT value FROM settings WHERE key = 'attributes/' || uuid), * FROM databases";
+const READ_CHANGED: &str = "SELECT changes.uuid, (SELECT value FROM settings WHERE key = 'size_limit/' || changes.uuid), \
+                            (SELECT value FROM settings WHERE key = 'attributes/' || changes.uuid), databases.* \
+                            FROM changes LEFT JOIN databases ON databases.uuid = changes.uuid \
+                            WHERE number > ? ORDER BY number";
+
+/// The sink for [`CatalogueReader::statements`].
+#[derive(Debug, Default)]
+pub struct CatalogueReader {
+    /// Changes up to here are known.
+    since: Option<u64>,
+    statement: usize,
+    row: Vec<Value>,
+    settings: Vec<Vec<Value>>,
+    members: Vec<Vec<Value>>,
+    databases: Vec<Vec<Value>>,
+}
+
+/// What was read.
+#[derive(Debug)]
+pub enum CatalogueReading {
+    /// All of it.
+    Whole(Catalogue),
+    /// What is different from the one that was known.
+    Changes(CatalogueChanges),
+    /// Not all of those changes are on record any more: it has to be read whole.
+    Lost,
+}
+
+impl CatalogueReader {
+    /// Reads what changed since the catalogue whose [`Catalogue::changes`] these are. It must be an earlier state of the
+    /// same history.
+    pub fn since(changes: u64) -> Self {
+        Self {
+            since: Some(changes),
+            ..Self::default()
+        }
+    }
+
+    /// What to run.
+    pub fn statements(&self) -> [Statement; 3] {
+        let (settings, databases, params) = match self.since {
+            None => (READ_SETTINGS, READ_DATABASES, vec![]),
+            Some(since) => {
+                let since = i64::try_from(since).unwrap_or(i64::MAX);
+                (READ_FEW_SETTINGS, READ_CHANGED, vec![Value::Integer(since)])
+            }
+        };
+        [
+            (settings, vec![]),
+            (READ_MEMBERS, vec![]),
+            (databases, params),
+        ]
+        .map(|(sql, params)| Statement {
+            sql: sql.to_owned(),
+            params,
+        })
+    }
+
+    /// What was read.
+    pub fn finish(self) -> Result<CatalogueReading, CatalogueError> {
+        let rest = rest(&self.settings, &self.members)?;
+        let Some(since) = self.since else {
+            let entries = self.databases.iter().map(|row| listed(row));
+            let entries = entries.collect::<Result<_, _>>()?;
+            let ends = Ends::of(self.settings.iter().filter_map(|row| epoch_end(row)));
+            return Ok(CatalogueReading::Whole(Catalogue::new(entries, ends, rest)));
+        };
+        let read = self.databases.len() as u64;
+        if rest.changes != since.checked_add(read) {
+            return Ok(CatalogueReading::Lost);
+        }
+        let databases = self.databases.iter().map(|row| changed(row));
+        let databases = databases.collect::<Result<_, _>>()?;
+        Ok(CatalogueReading::Changes(CatalogueChanges {
+            databases,
+            rest,
+        }))
+    }
+}
+
+impl Catalogue {
+    /// Returns as much of a catalogue as the reads of one database need: the key, its origin and the ends of its epochs. It
+    /// lists nothing.
+    pub fn for_reads(
+        bookmark_key: BookmarkKey,
+        primary_region: Region,
+        origin: Option<(LocalId, Origin)>,
+        ends: &[EpochEnd],
+    ) -> Self {
+        let rest = Rest {
+            bookmark_key,
+            primary_region,
+            members: BTreeMap::new(),
+            regions: BTreeMap::new(),
+            changes: None,
+            erasures: 0,
+            clock_steps: Vec::new(),
+            cells: None,
+            revoked: BTreeMap::new(),
+            embedded: BTreeMap::new(),
+            former: BTreeMap::new(),
+            origins: origin.into_iter().collect(),
+        };
+        Self::new(Vec::new(), Ends::of(ends.iter().copied()), rest)
+    }
+}
+
+fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, CatalogueError> {
+    let find = |key: &str| {
+        let row = settings
+            .iter()
+            .find(|row| matches!(row.first(), Some(Value::Text(found)) if found == key));
+        row.and_then(|row| row.get(1))
+    };
+    let setting = |key: &'static str| find(key).ok_or(CatalogueError::Setting { key });
+    let bookmark_key = match setting(BOOKMARK_KEY)? {
+        Value::Blob(bytes) => bytes.as_slice().try_into().ok().map(BookmarkKey::new),
+        Value::Null | Value::Integer(_) | Value::Real(_) | Value::Text(_) => None,
+    }
+    .ok_or(CatalogueError::Setting { key: BOOKMARK_KEY })?;
+    let primary_region = match setting(PRIMARY_REGION)? {
+        Value::Text(name) => name.parse().ok(),
+        Value::Null | Value::Integer(_) | Value::Real(_) | Value::Blob(_) => None,
+    }
+    .ok_or(CatalogueError::Setting {
+        key: PRIMARY_REGION,
+    })?;
+    let changes = match find(CHANGES) {
+        None => None,
+        Some(Value::Integer(number)) => {
+            let number = u64::try_from(*number);
+            Some(number.map_err(|_| CatalogueError::Setting { key: CHANGES })?)
+        }
+        Some(Value::Null | Value::Real(_) | Value::Text(_) | Value::Blob(_)) => {
+            return Err(CatalogueError::Setting { key: CHANGES });
+        }
+    };
+    let revoked = settings.iter().filter_map(|row| revoked(row)).collect();
+    let embedded = settings.iter().filter_map(|row| embedded(row)).collect();
+    let mut by_node = BTreeMap::new();
+    for row in members {
+        let member = member(row).ok_or_else(|| CatalogueError::Member {
+            row: format!("{row:?}"),
+        })?;
+        by_node.insert(member.node, member);
+    }
+    Ok(Rest {
+        bookmark_key,
+        primary_region,
+        members: by_node,
+        regions: settings.iter().filter_map(|row| region(row)).collect(),
+        changes,
+        erasures: find(ERASURES).and_then(as_number).map_or(0, u64::from),
+        clock_steps: settings.iter().filter_map(|row| clock_step(row)).collect(),
+        cells: find(OWN_CELL).map(|own| cells(own, settings)).transpose()?,
+        revoked,
+        embedded,
+        former: settings.iter().filter_map(|row| former(row)).collect(),
+        origins: settings.iter().filter_map(|row| origin(row)).collect(),
+    })
+}
+
+fn cells(own: &Value, settings: &[Vec<Value>]) -> Result<Arc<Cells>, CatalogueError> {
+    let own = CellId(as_number(own).ok_or(CatalogueError::Setting { key: OWN_CELL })?);
+    let mut all = BTreeMap::new();
+    for setting in settings {
+        if let [Value::Text(key), Value::Text(json)] = setting.as_slice()
+            && key.starts_with(CELL)
+        {
+            let entry = serde_json::from_str::<CellEntry>(json);
+            let entry = entry.map_err(|_| CatalogueError::Setting { key: CELL })?;
+            all.insert(entry.id, entry);
+        }
+    }
+    Ok(Arc::new(Cells { own, all }))
+}
+
+fn clock_step(setting: &[Value]) -> Option<ClockStep> {
+    match setting {
+        [Value::Text(key), Value::Text(json)] if key.starts_with(CLOCK_STEP) => {
+            serde_json::from_str(json).ok()
+        }
+        _ => None,
+    }
+}
+
+/// A token that was called back, if the setting says so, and when it expires.
+fn revoked(setting: &[Value]) -> Option<(String, Option<u64>)> {
+    let [key, expires] = setting else {
+        return None;
+    };
+    let id = as_text(key)?.strip_prefix(REVOKED)?.to_owned();
+    let expires = match expires {
+        Value::Integer(seconds) => u64::try_from(*seconds).ok().filter(|seconds| *seconds > 0),
+        Value::Null | Value::Real(_) | Value::Text(_) | Value::Blob(_) => None,
+    };
+    Some((id, expires))
+}
+
+/// The generations of a database's embedded replicas, if the setting has them, by its name.
+fn embedded(setting: &[Value]) -> Option<(String, Generations)> {
+    let [key, generations] = setting else {
+        return None;
+    };
+    let name = as_text(key)?.strip_prefix(EMBEDDED)?.to_owned();
+    Some((name, as_text(generations)?.parse().ok()?))
+}
+
+/// An undeleted database and what it was before, if the setting has that.
+fn former(setting: &[Value]) -> Option<(LocalId, Former)> {
+    let [Value::Text(key), Value::Text(value)] = setting else {
+        return None;
+    };
+    let database = key.strip_prefix(FORMER)?.parse().ok()?;
+    let (id, times) = value.split_once(' ')?;
+    let (created_at, undeleted_ms) = times.split_once(' ')?;
+    let former = Former {
+        id: id.parse().ok()?,
+        created_at: created_at.to_owned(),
+        undeleted_ms: undeleted_ms.parse().ok()?,
+    };
+    Some((database, former))
+}
+
+/// A branch and what it begins with, if the setting has that.
+fn origin(setting: &[Value]) -> Option<(LocalId, Origin)> {
+    let [Value::Text(key), Value::Text(value)] = setting else {
+        return None;
+    };
+    let branch = key.strip_prefix(ORIGIN)?.parse().ok()?;
+    Some((branch, Origin::parse(value)?))
+}
+
+/// Where an epoch of a database ended, if the setting has that.
+fn epoch_end(setting: &[Value]) -> Option<EpochEnd> {
+    let [Value::Text(key), Value::Text(value)] = setting else {
+        return None;
+    };
+    EpochEnd::parse(key, value)
+}
+
+/// A member's incarnation and its region, if the setting has that.
+fn region(setting: &[Value]) -> Option<(Incarnation, Region)> {
+    let [Value::Text(key), Value::Text(value)] = setting else {
+        return None;
+    };
+    Some((key.strip_prefix(REGION)?.parse().ok()?, value.parse().ok()?))
+}
+
+fn listed(row: &[Value]) -> Result<CatalogueEntry, CatalogueError> {
+    entry(row).ok_or_else(|| bad_row(row))
+}
+
+/// A database that changed, and its row if it has one.
+fn changed(row: &[Value]) -> Result<(LocalId, Option<Arc<CatalogueEntry>>), CatalogueError> {
+    let (id, row) = row.split_first().ok_or_else(|| bad_row(row))?;
+    let id: Option<LocalId> = as_text(id).and_then(|id| id.parse().ok());
+    let id = id.ok_or_else(|| bad_row(row))?;
+    let entry = if row.get(2) == Some(&Value::Null) {
+        None
+    } else {
+        Some(Arc::new(listed(row)?))
+    };
+    Ok((id, entry))
+}
+
+impl ResultSink for CatalogueReader {
+    fn begin_statement(&mut self) {
+        self.statement += 1;
+    }
+
+    fn begin_row(&mut self) {
+        self.row.clear();
+    }
+
+    fn cell(&mut self, _index: usize, value: ValueRef<'_>) {
+        self.row.push(value.to_owned());
+    }
+
+    fn end_row(&mut self) -> Result<(), AnswerLimit> {
+        let row = std::mem::take(&mut self.row);
+        match self.statement {
+            1 => &mut self.settings,
+            2 => &mut self.members,
+            _ => &mut self.databases,
+        }
+        .push(row);
+        Ok(())
+    }
+
+    fn reset(&mut self) {
+        let since = self.since;
+        *self = Self {
+            since,
+            ..Self::default()
+        };
+    }
+}

@@ -1,0 +1,77 @@
+//! The catalogue's table `moved_requests`: the ids of the recent writes that came with a database from another cell.
+//!
+//! The request table has them too, but no history does: it has one id for each transaction, and a move brings many writes in
+//! one. So only a recovery reads this table. The rows of a database are committed no later than its name.
+
+use tidemark_protocol::{LocalId, Position, RequestId, Statement, Value};
+
+use crate::answers::{KEPT_MS, WRITES_MAX};
+use crate::sql::{integer, json, pack_requests, statement, text, unpack_requests};
+
+const SCHEMA: &str = "\
+CREATE TABLE IF NOT EXISTS moved_requests(
+  target TEXT NOT NULL,
+  position TEXT NOT NULL,
+  at_ms INTEGER NOT NULL,
+  requests BLOB NOT NULL
+) STRICT";
+
+/// Some of the writes that led to a state of a database.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MovedRequests {
+    pub target: LocalId,
+    pub position: Position,
+    /// When they arrived, in milliseconds since 1970.
+    pub at_ms: u64,
+    pub requests: Vec<RequestId>,
+}
+
+impl MovedRequests {
+    /// Returns the statements that add them and forget old ones, or none if there are no requests.
+    pub fn record(&self) -> Vec<Statement> {
+        if self.requests.is_empty() {
+            return Vec::new();
+        }
+        let forget = "DELETE FROM moved_requests WHERE at_ms < ?";
+        let forget = statement(forget, [integer(self.at_ms.saturating_sub(KEPT_MS))]);
+        let inserts = self.requests.chunks(WRITES_MAX).map(|requests| {
+            let requests = pack_requests(requests);
+            let (target, position) = (text(self.target), json(&self.position));
+            let row = [target, position, integer(self.at_ms), requests];
+            statement("INSERT INTO moved_requests VALUES (?, ?, ?, ?)", row)
+        });
+        let first = [statement(SCHEMA, []), forget];
+        first.into_iter().chain(inserts).collect()
+    }
+
+    /// Reads all rows, oldest first. `run` runs a query on the catalogue. Returns `None` if a row is malformed.
+    pub fn read_all<E>(
+        run: impl Fn(Statement) -> Result<Vec<Vec<Value>>, E>,
+    ) -> Result<Option<Vec<Self>>, E> {
+        let exists = "SELECT 1 FROM sqlite_schema WHERE name = 'moved_requests'";
+        if run(statement(exists, []))?.is_empty() {
+            return Ok(Some(Vec::new()));
+        }
+        let rows = run(statement("SELECT * FROM moved_requests ORDER BY rowid", []))?;
+        Ok(rows.iter().map(|row| Self::parse(row)).collect())
+    }
+
+    /// Reads a row of `SELECT *`.
+    fn parse(row: &[Value]) -> Option<Self> {
+        let [
+            Value::Text(target),
+            Value::Text(position),
+            Value::Integer(at_ms),
+            Value::Blob(requests),
+        ] = row
+        else {
+            return None;
+        };
+        Some(Self {
+            target: target.parse().ok()?,
+            position: serde_json::from_str(position).ok()?,
+            at_ms: u64::try_from(*at_ms).ok()?,
+            requests: unpack_requests(requests),
+        })
+    }
+}

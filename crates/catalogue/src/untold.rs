@@ -1,0 +1,83 @@
+//! The catalogue's table `untold`: what the home has yet to hear about this cell's databases.
+//!
+//! Triggers fill it in the transaction that makes the change, with at most one row for each database. The leader tells the
+//! home, and then deletes the rows. After a crash in between, the next leader tells them again.
+
+use tidemark_protocol::{Failure, LocalId, RequestId, Statement};
+
+use crate::registry::Notice;
+use crate::sql::{integer, statement, text};
+use crate::tables::{Tables, read_json};
+
+/// The most notices in one message.
+pub const BATCH: usize = 500;
+const CHANGE: &str = "(SELECT value FROM settings WHERE key = 'changes')";
+
+/// Returns the SQL that creates the table and its triggers.
+pub(crate) fn schema() -> String {
+    let trigger = |name: &str, event: &str, row: &str, pattern: &str, state: &str| {
+        let entry = entry_json(row);
+        format!(
+            "CREATE TRIGGER tell_{name} AFTER {event} ON databases WHEN {row}.name GLOB '{pattern}' BEGIN
+               DELETE FROM untold WHERE id = {row}.uuid;
+               INSERT INTO untold(id, state, entry) VALUES ({row}.uuid, '{state}', {entry});
+             END;"
+        )
+    };
+    [
+        "CREATE TABLE untold(number INTEGER PRIMARY KEY AUTOINCREMENT, id TEXT NOT NULL UNIQUE, \
+         state TEXT NOT NULL, entry TEXT NOT NULL, deleted_by TEXT) STRICT;",
+        &trigger("made", "INSERT", "new", "[^!/]*", "named"),
+        &trigger("edited", "UPDATE", "new", "[^!/]*", "named"),
+        &trigger("deleted", "DELETE", "old", "[^!/]*", "deleted"),
+        &trigger("withdrawn", "DELETE", "old", "/*", "withdrawn"),
+    ]
+    .concat()
+}
+
+/// Returns the SQL for a row of `databases` as the JSON of a `CatalogueEntry`.
+fn entry_json(row: &str) -> String {
+    format!(
+        "json_object('id', {row}.uuid, 'uuid', coalesce({row}.public_uuid, {row}.uuid), 'moves', {row}.moves, \
+         'name', {row}.name, 'created_at', {row}.created_at, 'primary_location_hint', {row}.primary_location_hint, \
+         'jurisdiction', {row}.jurisdiction, 'replicated', json(iif({row}.replicated, 'true', 'false')))"
+    )
+}
+
+/// Returns the statement that adds the request to the notice of a deletion. It runs after the deletion. Cells that run 0.2.0
+/// have no table `answers`, and recognize a retry by this.
+pub fn note_deleted_by(database: LocalId, request: RequestId) -> Statement {
+    let sql = "UPDATE untold SET deleted_by = ? WHERE id = ?";
+    statement(sql, [text(request), text(database)])
+}
+
+/// Returns the statement that deletes the rows up to the number `last`.
+pub fn delete_up_to(last: u64) -> Statement {
+    statement("DELETE FROM untold WHERE number <= ?", [integer(last)])
+}
+
+/// Returns the oldest [`BATCH`] notices, with the numbers of their rows.
+pub async fn next_batch(tables: &dyn Tables) -> Result<Vec<(u64, Notice)>, Failure> {
+    let sql = format!(
+        "SELECT json_array(number, json_object('entry', json(entry), 'state', state, 'change', {CHANGE}, \
+         'deleted_by', deleted_by)) FROM untold ORDER BY number LIMIT {BATCH}"
+    );
+    read_json(tables, LocalId::CATALOGUE, statement(&sql, [])).await
+}
+
+/// Returns notices for the next [`BATCH`] visible databases after a local id, whether or not they have changed.
+pub async fn notices_after(tables: &dyn Tables, after: LocalId) -> Result<Vec<Notice>, Failure> {
+    let entry = entry_json("databases");
+    let sql = format!(
+        "SELECT json_object('entry', {entry}, 'state', 'named', 'change', {CHANGE}) FROM databases \
+         WHERE uuid > ? AND name GLOB '[^!/]*' ORDER BY uuid LIMIT {BATCH}"
+    );
+    read_json(tables, LocalId::CATALOGUE, statement(&sql, [text(after)])).await
+}
+
+/// Returns the number of rows.
+pub async fn count(tables: &dyn Tables) -> Result<u64, Failure> {
+    let query = statement("SELECT json(count(*)) FROM untold", []);
+    let mut rows = read_json(tables, LocalId::CATALOGUE, query).await?;
+    Ok(rows.pop().unwrap_or(0))
+}

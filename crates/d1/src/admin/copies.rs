@@ -1,0 +1,117 @@
+//! Verifies a copy of a database, and reports on its replicas.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use tidemark_gateway::access::Caller;
+use tidemark_gateway::http::envelope;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::http::paths::{NamePath, check_database, variables};
+use tidemark_gateway::metrics::Route;
+use tidemark_host::Deadline;
+use tidemark_protocol::node::{DatabaseReplicas, Verification};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Right};
+use tidemark_router::Access;
+use tidemark_router::forwarder::Effect;
+use tokio::time::sleep;
+
+use crate::api::{D1Gateway, Shared};
+
+/// The name under which the catalogue can be verified.
+const CATALOGUE: &str = "catalogue";
+/// After a move a replica replaces its copy, and for a moment can read neither. That is no damage.
+const NEW_COPY_WAIT: Duration = Duration::from_secs(2);
+const NEW_COPY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Verifies this node's copy of a database. Only a node that holds none has the leader verify its own.
+pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Verify, &head);
+    let work = async {
+        let name = variables(path)?;
+        let options = RequestOptions::read(&head.headers)?;
+        if name == CATALOGUE {
+            return verify_copy(caller, DatabaseId::CATALOGUE, &options).await;
+        }
+        check_database(&name)?;
+        // `tidemark verify` also names folders: a local id, or the registry.
+        if gateway.directory.has_cells()
+            && let Ok(id) = name.parse()
+            && caller.rights(id).has(Right::Administer)
+        {
+            match verify_copy(caller, id, &options).await {
+                Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+                Err(_) if gateway.health.is_replica() && gateway.names.name(id).is_some() => {}
+                answer => return answer,
+            }
+        }
+        let route = gateway.route(caller, Some(&name));
+        let verify = |options| verify_here(&gateway, caller, &name, options);
+        route.at_copy(&head, &Bytes::new(), &options, verify).await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+async fn verify_here(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    name: &str,
+    options: RequestOptions,
+) -> Result<Response, Failure> {
+    let may_move = gateway.health.is_replica() && gateway.directory.has_cells();
+    let wait = Deadline::after(NEW_COPY_WAIT.min(options.remaining()? / 2));
+    loop {
+        match verify_copy(caller, caller.resolved(name, &options)?, &options).await {
+            Ok(answer) => return Ok(answer),
+            // A replica has dropped the copy meanwhile.
+            Err(_) if gateway.names.resolve(name).is_none() => {
+                return Err(caller.missing(name, &options));
+            }
+            Err(failure)
+                if may_move && failure.kind == FailureKind::Damaged && !wait.has_passed() =>
+            {
+                sleep(NEW_COPY_PAUSE).await
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+}
+
+async fn verify_copy(
+    caller: &Caller<'_>,
+    database: DatabaseId,
+    options: &RequestOptions,
+) -> Result<Response, Failure> {
+    let verification = caller.ask::<Verification>(Operation::Verify(database), options);
+    Ok(envelope::success(
+        &options.within_deadline(verification).await?,
+        None,
+    ))
+}
+
+/// Reports how far each replica has applied a database, as the leader sees it.
+pub(crate) async fn replicas(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Status, &head);
+    let work = async {
+        let name = variables(path)?;
+        check_database(&name)?;
+        let options = RequestOptions::read(&head.headers)?;
+        let name = &name;
+        let report = |options| async move {
+            let replicas = Operation::Replicas(caller.resolved(name, &options)?);
+            let replicas = caller.ask::<DatabaseReplicas>(replicas, &options);
+            Ok(envelope::success(
+                &options.within_deadline(replicas).await?,
+                None,
+            ))
+        };
+        let (route, body) = (gateway.route(caller, Some(name)), Bytes::new());
+        route
+            .at_leader(&head, &body, Effect::Reads, &options, report)
+            .await
+    };
+    gateway.answer(caller, &head, work).await
+}

@@ -1,0 +1,104 @@
+//! Erases databases, and reports what is left of them.
+
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use tidemark_gateway::http::envelope;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::http::paths::{self, NamePath};
+use tidemark_gateway::metrics::Route;
+use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::d1::{invalid_property, parsed};
+use tidemark_protocol::erasure::{EraseBody, Erasure, Remains};
+use tidemark_protocol::{CellId, DatabaseId, Operation, Right};
+use tidemark_router::forwarder::Effect;
+
+use crate::api::{D1Gateway, Shared};
+
+/// Reports whether a database is erased, and which branches it has.
+pub(crate) async fn find(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Delete, &head);
+    let work = async {
+        caller.check_everywhere(Right::Administer)?;
+        let (database, options) = (
+            &paths::variables(path)?,
+            RequestOptions::read(&head.headers)?,
+        );
+        paths::check_database(database)?;
+        let find = |options| async move {
+            let erasure: Erasure = caller
+                .ask(Operation::FindErasure(database.clone()), &options)
+                .await?;
+            Ok(envelope::success(&erasure, None))
+        };
+        let home = gateway.route_to(caller, CellId::HOME);
+        home.at_leader(&head, &Bytes::new(), Effect::Reads, &options, find)
+            .await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Erases a database. Doing so again finishes what an earlier request has begun, so it needs no request id.
+pub(crate) async fn erase(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Delete, &head);
+    let work = async {
+        caller.check_everywhere(Right::Administer)?;
+        let database: String = paths::variables(path)?;
+        paths::check_database(&database)?;
+        let uuid: DatabaseId = database.parse().map_err(|_| {
+            let reason = "an erasure takes a UUID, because a name may pass to another database: GET this path to find it";
+            invalid_property("database", reason)
+        })?;
+        let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
+        let asked: EraseBody = match body.bytes.trim_ascii() {
+            [] => EraseBody::default(),
+            json => parsed(json)?,
+        };
+        let gateway = &*gateway;
+        let erase = |options| async move {
+            let erasure: Erasure = caller
+                .change(Operation::Erase(uuid, asked.branches), &options)
+                .await?;
+            forget_files(gateway, &erasure);
+            Ok(envelope::success(&erasure, None))
+        };
+        let home = gateway.route_to(caller, CellId::HOME);
+        home.at_leader(&head, &body.bytes, Effect::Writes, &options, erase)
+            .await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Has this node remove what it can of erased databases, and reports the rest. The request is never forwarded.
+pub(crate) async fn remains(gateway: Shared, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Delete, &head);
+    let work = async {
+        caller.check_everywhere(Right::Administer)?;
+        let options = RequestOptions::read(&head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
+        let erasure: Erasure = parsed(&body.bytes)?;
+        if !erasure.is_erased {
+            return Err(invalid_property("is_erased", "erase the database first"));
+        }
+        forget_files(&gateway, &erasure);
+        let mut remains: Remains = caller
+            .ask(Operation::RemoveRemains(erasure), &options)
+            .await?;
+        remains.node = gateway.node.to_string();
+        Ok(envelope::success(&remains, None))
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Removes the uploads and the finished exports of erased databases. At other nodes they would last until their links expire.
+fn forget_files(gateway: &D1Gateway, erasure: &Erasure) {
+    let links = &mut gateway.transfers.state.lock().links;
+    erasure
+        .erased
+        .iter()
+        .for_each(|database| links.forget(database.uuid));
+}

@@ -1,0 +1,13 @@
+//! The handlers for operators and their tools.
+
+pub(crate) mod audit;
+pub(crate) mod copies;
+pub(crate) mod erasure;
+pub(crate) mod index_advice;
+pub(crate) mod load;
+pub(crate) mod map;
+pub(crate) mod matching;
+pub(crate) mod replicas;
+pub(crate) mod revocation;
+pub(crate) mod status;
+pub(crate) mod usage;

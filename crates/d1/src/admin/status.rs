@@ -1,0 +1,95 @@
+//! Reports the status of this node and of the cluster.
+
+use std::sync::Arc;
+
+use axum::extract::{Query, Request};
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use tidemark_gateway::http::envelope;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::metrics::Route;
+use tidemark_protocol::Region;
+use tidemark_protocol::cluster::{CELL_MAP_PATH, CLUSTER_PATH};
+use tidemark_protocol::node::{NodeStatus, RefusedSource};
+use tidemark_protocol::placement::CellId;
+
+use super::map::put_neighbours_first;
+use crate::api::Shared;
+
+/// Released programs name every field of [`NodeStatus`], so new fields go here.
+#[derive(Serialize)]
+struct Status {
+    #[serde(flatten)]
+    status: NodeStatus,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    refused: Vec<RefusedSource>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cell_id: Option<CellId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parent: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct MapQuery {
+    near: Region,
+}
+
+/// Returns this node's status. The request is never forwarded.
+pub(crate) async fn status(gateway: Shared, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Status, &head);
+    let work = async {
+        let options = RequestOptions::read(&head.headers)?;
+        let status = async { Ok(caller.status().await) };
+        let status = Status {
+            status: options.within_deadline(status).await?,
+            refused: gateway.health.refused(),
+            cell_id: gateway.directory.cells().map(|cells| cells.own),
+            parent: gateway.health.parent(),
+        };
+        Ok(envelope::success(&status, None))
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Returns the leader's map of the cluster, or this node's if the leader does not answer.
+pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let query = Query::<MapQuery>::try_from_uri(&head.uri);
+    let near = query.map_or_else(|_| gateway.region.clone(), |query| query.0.near);
+    // The leader learns from this where the client asked.
+    let uri = format!("{CLUSTER_PATH}?near={near}").parse();
+    let mut forwarded = head.clone();
+    forwarded.uri = uri.expect("the name of a region needs no escaping");
+    let caller = &gateway.caller(Route::Status, &head);
+    let work = async {
+        let options = RequestOptions::read(&head.headers)?;
+        // Whatever keeps the leader from answering, this node can still describe itself.
+        if !options.forwarded
+            && let Ok(Some(response)) = gateway
+                .route(caller, None)
+                .forward_read(&forwarded, &options)
+                .await
+            && response.status().is_success()
+        {
+            return Ok(response);
+        }
+        let map = async { Ok(caller.map(gateway.url.as_deref()).await) };
+        let mut map = options.within_deadline(map).await?;
+        if let Some(cells) = gateway.directory.cells() {
+            let ask = |cell, deadline| {
+                let directory = Arc::clone(&gateway.directory);
+                async move { directory.get(cell, CELL_MAP_PATH, deadline).await }
+            };
+            let left = options.deadline.remaining();
+            let commits = gateway.maps.join(&mut map, &cells, left, ask).await;
+            // Other cells count all their databases.
+            if caller.sees_all() {
+                map.commits += commits;
+            }
+        }
+        put_neighbours_first(&mut map, &near);
+        Ok(envelope::success(&map, None))
+    };
+    gateway.answer(caller, &head, work).await
+}

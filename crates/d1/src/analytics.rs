@@ -1,0 +1,572 @@
+//! Answers the GraphQL queries of D1's tools: lists of figures, for one database or for each.
+//!
+//! There are three fields: `d1StorageAdaptiveGroups` (sizes), `d1AnalyticsAdaptiveGroups` (by time and database) and
+//! `d1QueriesAdaptiveGroups` (per query). They take `limit`, `orderBy`, and a `filter` on times and `databaseId`. Each
+//! answers with all its figures, whichever were selected. The figures come from [`tidemark_gateway::statistics`]. What would change
+//! the answer and is not understood is refused.
+
+mod grouping;
+mod order;
+
+use std::ops::RangeInclusive;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use graphql_parser::query::{
+    Definition, Field, OperationDefinition, Selection, SelectionSet, Value as Argument, parse_query,
+};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tidemark_gateway::access::Caller;
+use tidemark_gateway::http::envelope;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::http::paths::check_database;
+use tidemark_gateway::metrics::Route;
+use tidemark_gateway::statistics::{Hour, HourFigures, Query, milliseconds};
+use tidemark_protocol::d1::malformed;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
+
+use self::grouping::Grouping;
+use self::order::Order;
+use crate::api::{D1Gateway, Shared};
+
+const STORAGE: &str = "d1StorageAdaptiveGroups";
+const ANALYTICS: &str = "d1AnalyticsAdaptiveGroups";
+const QUERIES: &str = "d1QueriesAdaptiveGroups";
+/// Lists in one question.
+const FIELDS_MAX: usize = 8;
+/// The longest query, in bytes. Its arguments are copied for each list.
+const QUESTION_BYTES_MAX: usize = 16 << 10;
+/// Bounds the values and bytes that variables expand to, counting each use. It allows a whole query's worth in each
+/// list.
+const VARIABLES_MAX: usize = FIELDS_MAX * QUESTION_BYTES_MAX;
+/// The largest number of groups in a list, as in D1's API.
+const LIMIT_MAX: usize = 10_000;
+
+#[derive(Deserialize)]
+struct Question {
+    query: String,
+    variables: Option<Map<String, Value>>,
+    #[serde(rename = "operationName")]
+    operation: Option<String>,
+}
+
+/// What one field asks for.
+struct Wanted {
+    database: Option<String>,
+    hours: RangeInclusive<Hour>,
+    limit: usize,
+    order: Order,
+    grouping: Grouping,
+}
+
+pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Analytics, &head);
+    let work = async {
+        let options = RequestOptions::read(&head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
+        let question = Question::parse(&body.bytes)?;
+        let fields = match fields(&question) {
+            Ok(fields) => fields,
+            Err(error) => return Ok(refused(&error)),
+        };
+        // Each node counts what it answers. One that does not hold the database has the leader report.
+        let mut names = fields
+            .iter()
+            .map(|(_, _, wanted)| wanted.database.as_deref());
+        let only = names
+            .next()
+            .flatten()
+            .filter(|first| names.all(|name| name == Some(first)));
+        if let Some(name) =
+            only.filter(|it| gateway.directory.is_needed() && check_database(it).is_ok())
+        {
+            let (gateway, fields) = (&*gateway, &fields);
+            let work = |options| async move {
+                caller.resolved(name, &options)?;
+                report(gateway, caller, fields, &options).await
+            };
+            match gateway
+                .route(caller, only)
+                .at_copy(&head, &body.bytes, &options, work)
+                .await
+            {
+                Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+                answer => return answer,
+            }
+        }
+        report(&gateway, caller, &fields, &options).await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+async fn report(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    fields: &[(String, String, Wanted)],
+    options: &RequestOptions,
+) -> Result<Response, Failure> {
+    let mut groups = Map::new();
+    for (name, field, wanted) in fields {
+        let mut list = match field.as_str() {
+            STORAGE => sizes(gateway, caller, wanted, options).await?,
+            ANALYTICS => by_hour(gateway, caller, wanted, options),
+            QUERIES => by_query(gateway, caller, wanted, options),
+            // The fields of Cloudflare's other products are empty.
+            _ => Vec::new(),
+        };
+        list.truncate(wanted.limit);
+        if list.len() > LIMIT_MAX {
+            return Ok(refused(&format!(
+                "{name} has more than {LIMIT_MAX} groups: narrow the filter, or give a limit up to {LIMIT_MAX}"
+            )));
+        }
+        groups.insert(name.clone(), list.into());
+    }
+    Ok(answer(&groups.into()))
+}
+
+impl Question {
+    fn parse(body: &[u8]) -> Result<Self, Failure> {
+        let bytes = body.len();
+        if bytes > QUESTION_BYTES_MAX {
+            let text = format!("the question has {bytes} bytes, the limit is {QUESTION_BYTES_MAX}");
+            return Err(Failure::too_large(text));
+        }
+        serde_json::from_slice(body).map_err(|error| malformed(&error))
+    }
+}
+
+/// Parses a query without answering it.
+pub(crate) fn fuzz(body: &[u8]) {
+    if let Ok(question) = Question::parse(body) {
+        let _ = fields(&question);
+    }
+}
+
+/// Returns the fields of the account: for each its alias, its name, and what it asks for.
+fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> {
+    let document = parse_query::<String>(&question.query).map_err(|error| error.to_string())?;
+    let mut variables = Variables {
+        given: question.variables.clone().unwrap_or_default(),
+        left: VARIABLES_MAX,
+    };
+    let asked = question.operation.as_ref().filter(|name| !name.is_empty());
+    let mut found = Vec::new();
+    let mut is_found = asked.is_none();
+    for definition in &document.definitions {
+        let Definition::Operation(operation) = definition else {
+            continue;
+        };
+        let selected = match operation {
+            OperationDefinition::SelectionSet(set) => set,
+            // A document with one operation can only mean that one.
+            OperationDefinition::Query(query)
+                if asked.is_some_and(|name| query.name.as_ref() != Some(name))
+                    && document.definitions.len() > 1 =>
+            {
+                continue;
+            }
+            OperationDefinition::Query(query) => {
+                for variable in &query.variable_definitions {
+                    if let Some(default) = &variable.default_value {
+                        let default = plain(default, &mut variables)?;
+                        variables.given.entry(&variable.name).or_insert(default);
+                    }
+                }
+                &query.selection_set
+            }
+            OperationDefinition::Mutation(_) | OperationDefinition::Subscription(_) => {
+                return Err("only queries are answered".to_owned());
+            }
+        };
+        is_found = true;
+        for viewer in all(selected)?.iter().filter(|it| it.name == "viewer") {
+            let accounts = all(&viewer.selection_set)?;
+            for account in accounts.iter().filter(|it| it.name == "accounts") {
+                for field in all(&account.selection_set)? {
+                    if found.len() == FIELDS_MAX {
+                        return Err(format!("more than {FIELDS_MAX} lists at a time"));
+                    }
+                    let name = field.alias.as_ref().unwrap_or(&field.name).clone();
+                    let wanted = wanted(field, &mut variables)?;
+                    found.push((name, field.name.clone(), wanted));
+                }
+            }
+        }
+    }
+    if !is_found {
+        return Err("operationName names none of the queries".to_owned());
+    }
+    Ok(found)
+}
+
+/// Returns the fields of a selection above the groups.
+fn all<'s, 'q>(set: &'s SelectionSet<'q, String>) -> Result<Vec<&'s Field<'q, String>>, String> {
+    let fields = set.items.iter().map(|item| match item {
+        Selection::Field(field) if field.directives.is_empty() => Ok(field),
+        Selection::Field(field) => Err(format!(
+            "directives are not supported: remove them from {}",
+            field.name
+        )),
+        Selection::FragmentSpread(_) | Selection::InlineFragment(_) => {
+            Err("fragments are supported only within a list: write their fields out".to_owned())
+        }
+    });
+    fields.collect()
+}
+
+/// The values of a query's variables.
+struct Variables {
+    given: Map<String, Value>,
+    /// How much they may still expand to. A long variable is copied at each use.
+    left: usize,
+}
+
+impl Variables {
+    fn get(&mut self, name: &str) -> Result<Value, String> {
+        let Some(value) = self.given.get(name) else {
+            return Ok(Value::Null);
+        };
+        let left = self.left.checked_sub(size(value));
+        self.left =
+            left.ok_or_else(|| format!("variables are too long for all uses of '${name}'"))?;
+        Ok(value.clone())
+    }
+}
+
+/// Counts the values in `value`, and the bytes of their text.
+fn size(value: &Value) -> usize {
+    1 + match value {
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(size).sum(),
+        Value::Object(fields) => {
+            let field = |(name, field): (&String, &Value)| name.len() + size(field);
+            fields.iter().map(field).sum()
+        }
+    }
+}
+
+fn wanted(field: &Field<'_, String>, variables: &mut Variables) -> Result<Wanted, String> {
+    let mut wanted = Wanted {
+        database: None,
+        hours: Hour(0)..=Hour(u64::MAX),
+        // One more shows that the list is too long.
+        limit: LIMIT_MAX + 1,
+        order: Order::default(),
+        grouping: Grouping::of(&field.selection_set),
+    };
+    let list = &field.name;
+    let example = example_group(list);
+    for (name, argument) in &field.arguments {
+        match (name.as_str(), plain(argument, variables)?, &example) {
+            // A list that is always empty meets every argument.
+            (_, _, None) | ("limit" | "orderBy" | "filter", Value::Null, _) => {}
+            ("limit", limit, _) => {
+                let wrong = || format!("the limit of {list} must be a whole number, 0 or more");
+                let limit = usize::try_from(limit.as_u64().ok_or_else(wrong)?);
+                wanted.limit = wanted.limit.min(limit.unwrap_or(usize::MAX));
+            }
+            ("orderBy", order, Some(example)) => {
+                let order = Order::parse(&order, example);
+                wanted.order = order.map_err(|reason| format!("orderBy of {list}: {reason}"))?;
+                wanted
+                    .order
+                    .dimensions()
+                    .for_each(|name| wanted.grouping.add(name));
+            }
+            ("filter", filter, _) => narrow(&mut wanted, &filter)?,
+            (other, ..) => {
+                return Err(format!(
+                    "{list} has no argument '{other}': it takes limit, orderBy and filter"
+                ));
+            }
+        }
+    }
+    Ok(wanted)
+}
+
+/// Returns a group with all figures of a list, or `None` if the list is not one of D1's.
+fn example_group(list: &str) -> Option<Value> {
+    let database = DatabaseId::CATALOGUE;
+    match list {
+        STORAGE => Some(size_group(Hour(0), database, 0)),
+        ANALYTICS => Some(hour_group(Hour(0), database, &HourFigures::default())),
+        QUERIES => Some(query_group(&Query {
+            text: "".into(),
+            database,
+            figures: Default::default(),
+        })),
+        _ => None,
+    }
+}
+
+/// Converts an argument to JSON, and substitutes its variables.
+fn plain(argument: &Argument<'_, String>, variables: &mut Variables) -> Result<Value, String> {
+    Ok(match argument {
+        Argument::Variable(name) => variables.get(name)?,
+        Argument::Int(number) => json!(number.as_i64()),
+        Argument::Float(number) => json!(number),
+        Argument::String(text) | Argument::Enum(text) => json!(text),
+        Argument::Boolean(flag) => json!(flag),
+        Argument::Null => Value::Null,
+        Argument::List(items) => {
+            let items = items.iter().map(|item| plain(item, variables));
+            Value::Array(items.collect::<Result<_, _>>()?)
+        }
+        Argument::Object(fields) => {
+            let field = |(name, field): (&String, _)| Ok((name.clone(), plain(field, variables)?));
+            Value::Object(fields.iter().map(field).collect::<Result<_, String>>()?)
+        }
+    })
+}
+
+/// Applies the conditions of a filter, also those within `AND`. A moment counts as the hour that contains it.
+fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
+    if let Value::Array(all) = filter {
+        return all.iter().try_for_each(|one| narrow(wanted, one));
+    }
+    let Value::Object(conditions) = filter else {
+        if filter.is_null() {
+            return Ok(());
+        }
+        return Err("a filter must be an object of conditions".to_owned());
+    };
+    for (name, value) in conditions {
+        let unknown = || format!("the condition '{name}' is none that is answered");
+        match (name.as_str(), value) {
+            ("AND", conditions) => narrow(wanted, conditions)?,
+            ("databaseId", Value::String(database)) => {
+                if wanted.database.get_or_insert_with(|| database.clone()) != database {
+                    return Err("a filter may name only one databaseId".to_owned());
+                }
+            }
+            (name, Value::String(moment)) => {
+                let (what, bound) = name.rsplit_once('_').unwrap_or((name, "eq"));
+                if !matches!(what, "datetimeHour" | "datetime" | "date") {
+                    return Err(unknown());
+                }
+                let span = span(moment)?;
+                let (first, last) = (span.first, span.last);
+                let (start, end) = (*wanted.hours.start(), *wanted.hours.end());
+                wanted.hours = match bound {
+                    "eq" => start.max(first)..=end.min(last),
+                    "geq" => start.max(first)..=end,
+                    "gt" => start.max(Hour(last.0.saturating_add(u64::from(what == "date"))))..=end,
+                    "leq" => start..=end.min(last),
+                    "lt" if span.begins => start..=end.min(Hour(first.0.saturating_sub(1))),
+                    "lt" => start..=end.min(first),
+                    _ => return Err(unknown()),
+                };
+            }
+            _ => return Err(unknown()),
+        }
+    }
+    Ok(())
+}
+
+/// A moment or a day, in hours.
+struct Span {
+    first: Hour,
+    last: Hour,
+    /// It begins exactly with its first hour.
+    begins: bool,
+}
+
+fn span(text: &str) -> Result<Span, String> {
+    const HOUR_MS: i64 = 3_600_000;
+    let wrong = |error: jiff::Error| format!("'{text}' is no moment: {error}");
+    let is_day = !text.contains('T');
+    let at = if is_day {
+        let day: jiff::civil::Date = text.parse().map_err(wrong)?;
+        TimeZone::UTC.to_timestamp(day.at(0, 0, 0, 0))
+    } else {
+        text.parse()
+    };
+    let ms = at.map_err(wrong)?.as_millisecond();
+    let first = Hour::of(u64::try_from(ms).unwrap_or(0));
+    Ok(Span {
+        first,
+        last: Hour(first.0 + if is_day { 23 } else { 0 }),
+        begins: ms % HOUR_MS == 0,
+    })
+}
+
+/// Returns the size of the database that the filter names. Only the present one is known.
+async fn sizes(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    wanted: &Wanted,
+    options: &RequestOptions,
+) -> Result<Vec<Value>, Failure> {
+    let Some(database) = &wanted.database else {
+        return Ok(Vec::new());
+    };
+    check_database(database)?;
+    let now = Hour::of(gateway.environment.clock.unix_ms());
+    let found = if gateway.directory.is_needed() && gateway.names.resolve(database).is_none() {
+        let listing = gateway
+            .route(caller, Some(database))
+            .listing(options.deadline)
+            .await?;
+        listing.map(|listing| (listing.entry.uuid, listing.file_size))
+    } else {
+        let info = options.within_deadline(caller.database(database, options));
+        info.await?.map(|info| (info.uuid, info.file_size))
+    };
+    let found = found.filter(|_| wanted.hours.contains(&now)).into_iter();
+    Ok(found
+        .map(|(uuid, bytes)| size_group(now, uuid, bytes))
+        .collect())
+}
+
+fn size_group(hour: Hour, database: DatabaseId, bytes: u64) -> Value {
+    json!({ "max": { "databaseSizeBytes": bytes }, "dimensions": dimensions(hour, database) })
+}
+
+fn dimensions(hour: Hour, database: DatabaseId) -> Value {
+    let seconds = i64::try_from(hour.0.saturating_mul(3600)).unwrap_or(i64::MAX);
+    let begun = Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
+    json!({
+        "datetimeHour": begun.to_string(),
+        "date": begun.strftime("%F").to_string(),
+        "databaseId": database,
+    })
+}
+
+/// Resolves the filter's database. Returns `None` if it is unknown here, and `Some(None)` if the filter names none.
+fn of_whom(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    wanted: &Wanted,
+    options: &RequestOptions,
+) -> Option<Option<DatabaseId>> {
+    match &wanted.database {
+        None => Some(None),
+        // The callers leave out what the token may not read.
+        Some(name) if gateway.directory.is_needed() => gateway.names.resolve(name).map(Some),
+        Some(name) => caller.resolve(name, options).map(Some),
+    }
+}
+
+fn by_hour(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    wanted: &Wanted,
+    options: &RequestOptions,
+) -> Vec<Value> {
+    let Some(database) = of_whom(gateway, caller, wanted, options) else {
+        return Vec::new();
+    };
+    let hours = gateway.statistics.hours(wanted.hours.clone(), database);
+    let hours = hours.into_iter();
+    let seen = hours.filter(|(_, database, _)| caller.rights(*database).has(Right::Read));
+    let sums = wanted.grouping.sum(seen);
+    wanted.order.first(wanted.limit, sums, |sum| {
+        let mut group = hour_group(sum.hour, sum.database, &sum.figures);
+        if sum.has_several
+            && let Some(dimensions) = group["dimensions"].as_object_mut()
+        {
+            dimensions.retain(|name, _| wanted.grouping.has(name));
+        }
+        group
+    })
+}
+
+fn hour_group(hour: Hour, database: DatabaseId, figures: &HourFigures) -> Value {
+    let count = figures.count();
+    json!({
+        "count": count,
+        "sum": {
+            "readQueries": figures.read_queries,
+            "writeQueries": figures.write_queries,
+            "rowsRead": figures.rows_read,
+            "rowsWritten": figures.rows_written,
+            "queryBatchResponseBytes": figures.answer_bytes,
+        },
+        "avg": { "queryBatchTimeMs": average(milliseconds(figures.duration), count) },
+        "quantiles": { "queryBatchTimeMsP90": figures.duration_p90().map(milliseconds) },
+        "dimensions": dimensions(hour, database),
+    })
+}
+
+fn by_query(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    wanted: &Wanted,
+    options: &RequestOptions,
+) -> Vec<Value> {
+    let Some(database) = of_whom(gateway, caller, wanted, options) else {
+        return Vec::new();
+    };
+    let mut queries = gateway.statistics.queries(wanted.hours.clone(), database);
+    queries.retain(|query| caller.rights(query.database).has(Right::Read));
+    // This breaks ties, so that the order does not depend on the hash maps.
+    queries.sort_by(|one, other| (&one.text, one.database).cmp(&(&other.text, other.database)));
+    wanted.order.first(wanted.limit, queries, query_group)
+}
+
+fn query_group(query: &Query) -> Value {
+    let figures = &query.figures;
+    let of = |sum: u64| average(sum as f64, figures.count);
+    json!({
+        "count": figures.count,
+        "sum": {
+            "queryDurationMs": milliseconds(figures.duration),
+            "rowsRead": figures.rows_read,
+            "rowsWritten": figures.rows_written,
+            "rowsReturned": figures.rows_returned,
+        },
+        "avg": {
+            "queryDurationMs": average(milliseconds(figures.duration), figures.count),
+            "rowsRead": of(figures.rows_read),
+            "rowsWritten": of(figures.rows_written),
+            "rowsReturned": of(figures.rows_returned),
+        },
+        "dimensions": { "query": &*query.text, "databaseId": query.database },
+    })
+}
+
+fn average(sum: f64, count: u64) -> f64 {
+    sum / count.max(1) as f64
+}
+
+/// Wraps the groups in GraphQL's envelope.
+fn answer(groups: &Value) -> Response {
+    let body = json!({ "data": { "viewer": { "accounts": [groups] } }, "errors": null });
+    envelope::json(StatusCode::OK, Body::from(body.to_string()))
+}
+
+/// Wraps the error of an invalid query in GraphQL's envelope.
+fn refused(error: &str) -> Response {
+    let body = json!({ "data": null, "errors": [{ "message": error }] });
+    envelope::json(StatusCode::OK, Body::from(body.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each use of a variable is a copy of it: within the bound on a question, a long one that is used often would
+    /// take half a gigabyte.
+    #[test]
+    fn a_long_variable_that_is_used_often_is_refused() {
+        let fields = |uses: usize, length: usize| {
+            let argument = "$v".repeat(uses);
+            let query = format!("{{ viewer {{ accounts {{ a(orderBy: [{argument}]) }} }} }}");
+            let body = json!({ "query": query, "variables": { "v": vec![0; length] } });
+            let question = Question::parse(body.to_string().as_bytes()).expect("short enough");
+            super::fields(&question).map(|fields| fields.len())
+        };
+        assert_eq!(fields(1, 4000), Ok(1));
+        assert_eq!(fields(30, 4000), Ok(1));
+        let refused = fields(3500, 4000).expect_err("far too much");
+        assert!(refused.contains("'$v'"), "{refused}");
+    }
+}

@@ -1,0 +1,408 @@
+//! Creates, finds, lists, changes and deletes databases.
+//!
+//! The leader of the database's cell answers these requests, and the home's leader answers lists. If the leader cannot be
+//! reached, a node answers reads from its own catalogue, but lists only if that has all databases. A read that asks
+//! to be linearizable fails instead.
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request};
+use axum::http::Uri;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tidemark_gateway::access::Caller;
+use tidemark_gateway::http::envelope;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::http::paths::{self, DatabasePath, NamePath, no_database};
+use tidemark_gateway::metrics::Route;
+use tidemark_gateway::placement::{choose_cell, is_placed};
+use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::d1::{
+    CreateBody, Database, DatabaseSummary, EditBody, ErrorItem, ResultInfo, invalid_property,
+    malformed,
+};
+use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Deleted, ListDatabases};
+use tidemark_protocol::placement::{CellId, Cells, Destination};
+use tidemark_protocol::{DatabaseId, Failure, Freshness, Operation, Right};
+use tidemark_router::Access;
+use tidemark_router::forwarder::Effect;
+use tracing::warn;
+
+use super::once::{Asked, once};
+use crate::api::{D1Gateway, Shared};
+use crate::database_call::DatabaseCall;
+
+/// The code of the warning that a deletion may be final.
+const WITHOUT_HISTORY: u32 = 7910;
+/// The code of the warning that an undeleted database may lack its last writes.
+const MAY_LACK_WRITES: u32 = 7911;
+
+/// The page sizes are D1's.
+const PER_PAGE_DEFAULT: u64 = 1000;
+const PER_PAGE_MAX: u64 = 10_000;
+
+pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Create, &head);
+    let work = async {
+        paths::account(account)?;
+        let options = RequestOptions::read(&head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
+        let asked = CreateBody::parse(&body.bytes)?;
+        if asked.template.is_some() {
+            let text = "send this request to POST /tidemark/v1/databases";
+            return Err(invalid_property("template", text));
+        }
+        let wanted = asked.cell;
+        let create = &asked.validate()?;
+        let mut cell = gateway.directory.own();
+        if !is_placed(&gateway, &head, &options) {
+            caller.check_name(&create.name, Right::Administer)?;
+            cell = choose_cell(&gateway, create, wanted, &options).await?;
+        }
+        let route = gateway.route_to(caller, cell);
+        let gateway = &*gateway;
+        let work = |options| async move {
+            check_own_cell(gateway, create, wanted)?;
+            caller
+                .change(Operation::Create(create.clone()), &options)
+                .await
+                .map(described)
+        };
+        let asked = Asked::Create(&create.name);
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+        route
+            .at_leader(&head, &body.bytes, Effect::Writes, &options, work)
+            .await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Returns the answer that describes a database.
+pub(crate) fn described(info: DatabaseInfo) -> Response {
+    if !info.may_lack_writes {
+        return envelope::success(&Database::from(info), None);
+    }
+    let message = format!(
+        "database '{}' may lack its last writes. It has the last state that this cell's history has, and any later writes are missing. \
+         Check its newest rows",
+        info.name
+    );
+    let warning = ErrorItem {
+        code: MAY_LACK_WRITES,
+        message,
+    };
+    envelope::warning(&Database::from(info), warning)
+}
+
+/// Fails if the request names another cell than this leader's.
+pub(crate) fn check_own_cell(
+    gateway: &D1Gateway,
+    create: &CreateDatabase,
+    wanted: Option<CellId>,
+) -> Result<(), Failure> {
+    let Some(cell) = wanted.filter(|cell| *cell != gateway.directory.own()) else {
+        return Ok(());
+    };
+    // A voter whose cell has yet to join knows no other cell.
+    gateway.health.ready()?;
+    Err(refusal_of(gateway, create, cell))
+}
+
+/// Says why the cell that a request names does not take a new database.
+fn refusal_of(gateway: &D1Gateway, create: &CreateDatabase, cell: CellId) -> Failure {
+    let wanted = Destination {
+        region: None,
+        cell: Some(cell),
+    };
+    let (name, jurisdiction) = (&create.name, create.jurisdiction.as_deref());
+    let refuse = |cells: &Cells| {
+        let chosen = cells.choose(name, jurisdiction, &wanted, None, &gateway.regions);
+        chosen.err().unwrap_or_else(|| {
+            let text = format!(
+                "database '{name}' was not created, because the node that was asked had yet to learn of cell {cell}: try again"
+            );
+            Failure::unavailable(text)
+        })
+    };
+    let refusal = gateway.directory.cells().as_deref().map(refuse);
+    refusal.unwrap_or_else(|| invalid_property("cell", format!("the cluster has no cell {cell}")))
+}
+
+pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Delete, &head);
+    let work = async {
+        let call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
+        let call = &call;
+        let work = |options: RequestOptions| async move {
+            let known = caller.resolve(&call.database, &options);
+            // A leader that ran 0.2.0 may have deleted the database. It kept no answer, but the node knows the request id.
+            let gone = || {
+                call.database
+                    .parse()
+                    .ok()
+                    .filter(|_| options.request.is_some() && caller.may_name(&[&call.database]))
+            };
+            match known.or_else(gone) {
+                Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
+                None => Err(caller.missing(&call.database, &options)),
+                Some(id) => {
+                    let done: Deleted = caller.change(Operation::Delete(id), &options).await?;
+                    Ok(deleted(done.lacks_last_state))
+                }
+            }
+        };
+        let asked = Asked::Delete(&call.database);
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+        call.at_leader(Effect::Writes, work).await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Builds the answer to a deletion. D1's has no result, so the warning is among its messages.
+pub(super) fn deleted(lacks_last_state: bool) -> Response {
+    if !lacks_last_state {
+        return envelope::success(&(), None);
+    }
+    let message = "the deletion may be final, because the leader's history lacks the last state. The history is off, or its \
+                   disk was full or has failed. Another voter or a backup may have that state";
+    let warning = ErrorItem {
+        code: WITHOUT_HISTORY,
+        message: message.to_owned(),
+    };
+    envelope::warning(&(), warning)
+}
+
+/// Handles `PUT`, whose body has all properties that can be changed.
+pub(crate) async fn replace(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    change(&gateway, path, request, true).await
+}
+
+/// Handles `PATCH`.
+pub(crate) async fn edit(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    change(&gateway, path, request, false).await
+}
+
+async fn change(
+    gateway: &D1Gateway,
+    path: DatabasePath,
+    request: Request,
+    whole: bool,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Edit, &head);
+    let work = async {
+        let call = DatabaseCall::read(gateway, caller, path, &head, body).await?;
+        let edit = EditBody::parse(call.body())?;
+        let named = edit.clone();
+        let edit = edit.validate(whole)?;
+        let (call, named) = (&call, &named);
+        let work = |options| async move {
+            let id = call.resolved(&options)?;
+            if named.name.is_some()
+                && let Some(info) = call.info(&options).await?
+            {
+                named.check_name(&info.name)?;
+            }
+            caller
+                .change(Operation::Edit(id, edit), &options)
+                .await
+                .map(described)
+        };
+        let asked = Asked::Edit(&call.database);
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+        call.at_leader(Effect::Writes, work).await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Returns one database. `fields` selects properties, as one list or as repeated parameters.
+pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Get, &head);
+    let work = async {
+        let call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
+        let call = &call;
+        let describe = |options| async move {
+            let info = call.info(&options).await?;
+            let info = info.ok_or_else(|| caller.missing(&call.database, &options))?;
+            Ok(envelope::success(
+                &shown(&Database::from(info), &call.head.uri),
+                None,
+            ))
+        };
+        let (body, half) = (Bytes::new(), call.options.halved()?);
+        let confirmed = |options: RequestOptions| async move {
+            let health = &call.gateway.health;
+            health.confirm_lead(options.remaining()?).await?;
+            describe(options).await
+        };
+        let asked = call
+            .route()
+            .at_leader(&head, &body, Effect::Reads, &half, confirmed);
+        match asked.await {
+            Err(failure) if failure.kind.retryable() && may_describe(call) => {
+                // The leader's catalogue may have a database that this node's lacks.
+                let answer = describe(call.options).await.map_err(|_| failure.clone())?;
+                warn!(%failure, "looking into this node's own catalogue");
+                Ok(answer)
+            }
+            answer => answer,
+        }
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Whether this node may answer in place of a leader. A node of another cell would take the answer for the leader's.
+fn may_describe(call: &DatabaseCall<'_>) -> bool {
+    let is_held = || call.gateway.names.resolve(&call.database).is_some();
+    call.options.freshness != Freshness::Linearizable
+        && (!call.gateway.directory.is_needed() || (!call.options.forwarded && is_held()))
+}
+
+/// A database with the properties that `fields` of the query string names, or all.
+fn shown(database: &impl Serialize, uri: &Uri) -> Value {
+    let mut whole = serde_json::to_value(database).expect("the API's types are plain data");
+    let given = Query::<Vec<(String, String)>>::try_from_uri(uri);
+    let given = given.map(|Query(pairs)| pairs).unwrap_or_default();
+    let fields: Vec<&str> = given
+        .iter()
+        .filter(|(name, _)| name == "fields")
+        .flat_map(|(_, value)| value.split(','))
+        .collect();
+    if let Value::Object(properties) = &mut whole
+        && !fields.is_empty()
+    {
+        properties.retain(|name, _| fields.contains(&name.as_str()));
+    }
+    whole
+}
+
+/// The numbers are read as text, so that we word the refusal of a bad one.
+#[derive(Deserialize)]
+pub(crate) struct ListQuery {
+    name: Option<String>,
+    page: Option<String>,
+    per_page: Option<String>,
+    deleted: Option<String>,
+}
+
+pub(crate) async fn list(
+    gateway: Shared,
+    account: NamePath,
+    query: Result<Query<ListQuery>, QueryRejection>,
+    request: Request,
+) -> Response {
+    let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::List, &head);
+    let work = async {
+        paths::account(account)?;
+        let Query(asked) = query.map_err(|rejection| malformed(&rejection.body_text()))?;
+        let page = number("page", asked.page.as_deref(), 1, u64::MAX)?;
+        let per_page = asked.per_page.as_deref();
+        let per_page = number("per_page", per_page, PER_PAGE_DEFAULT, PER_PAGE_MAX)?;
+        if flag("deleted", asked.deleted.as_deref())? {
+            let part = asked.name.unwrap_or_default();
+            return list_deleted(&gateway, caller, &head, &part, (page, per_page)).await;
+        }
+        let options = RequestOptions::read(&head.headers)?;
+        let wanted = ListDatabases {
+            name: asked.name,
+            offset: (page - 1).saturating_mul(per_page),
+            limit: per_page,
+        };
+        let (gateway, head) = (&*gateway, &head);
+        let listed = &|| async {
+            let found = caller.databases(wanted.clone());
+            let found = options.within_deadline(found).await?;
+            let databases: Vec<_> = found
+                .databases
+                .into_iter()
+                .map(|info| shown(&DatabaseSummary::from(info), &head.uri))
+                .collect();
+            let info = ResultInfo {
+                page,
+                per_page,
+                count: databases.len() as u64,
+                total_count: found.total,
+            };
+            Ok(envelope::success(&databases, Some(&info)))
+        };
+        let confirmed = |options: RequestOptions| async move {
+            gateway.health.confirm_lead(options.remaining()?).await?;
+            listed().await
+        };
+        let (body, half) = (Bytes::new(), options.halved()?);
+        let route = gateway.route_to(caller, CellId::HOME);
+        let asked = route.at_leader(head, &body, Effect::Reads, &half, confirmed);
+        let may_be_old = options.freshness != Freshness::Linearizable;
+        match asked.await {
+            Err(failure) if may_be_old && !gateway.directory.is_needed() => {
+                warn!(%failure, "looking into this node's own catalogue");
+                listed().await
+            }
+            answer => answer,
+        }
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Lists the deleted databases whose names contain `part`. Only the leader knows them.
+async fn list_deleted(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    head: &Parts,
+    part: &str,
+    (page, per_page): (u64, u64),
+) -> Result<Response, Failure> {
+    let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
+    if let Some(response) = gateway
+        .route_to(caller, CellId::HOME)
+        .forward_read(head, &options)
+        .await?
+    {
+        return Ok(response);
+    }
+    let mut all = caller.deleted(&options).await?;
+    all.retain(|database| database.name.contains(part));
+    let wanted = (0..)
+        .zip(&all)
+        .filter(|(index, _)| index / per_page == page - 1);
+    let databases: Vec<_> = wanted.map(|(_, it)| shown(it, &head.uri)).collect();
+    let info = ResultInfo {
+        page,
+        per_page,
+        count: databases.len() as u64,
+        total_count: all.len() as u64,
+    };
+    Ok(envelope::success(&databases, Some(&info)))
+}
+
+/// Reads `true` or `false` from the query string.
+pub(crate) fn flag(property: &str, text: Option<&str>) -> Result<bool, Failure> {
+    let text = text.unwrap_or("false");
+    let invalid = |_| invalid_property(property, format!("'{text}' is neither true nor false"));
+    text.parse().map_err(invalid)
+}
+
+/// Reads a number from 1 to `max` from the query string.
+pub(crate) fn number(
+    property: &str,
+    text: Option<&str>,
+    default: u64,
+    max: u64,
+) -> Result<u64, Failure> {
+    let Some(text) = text else {
+        return Ok(default);
+    };
+    match text.parse() {
+        Ok(number) if (1..=max).contains(&number) => Ok(number),
+        _ => {
+            let reason = format!("'{text}' is not a number from 1 to {max}");
+            Err(invalid_property(property, reason))
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Starts, reports on and cancels the move of a database. The cell that has the database answers.
+
+use axum::extract::Request;
+use axum::response::Response;
+use serde_json::{Map, Value};
+use tidemark_gateway::http::envelope;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::http::paths::DatabasePath;
+use tidemark_gateway::metrics::Route;
+use tidemark_host::timestamp;
+use tidemark_protocol::d1::{invalid_property, malformed};
+use tidemark_protocol::placement::{Destination, MoveAction, MoveReport, MoveStatus};
+use tidemark_protocol::{Failure, Operation};
+use tidemark_router::forwarder::Effect;
+
+use super::once::{Asked, once};
+use crate::api::{D1Gateway, Shared};
+use crate::database_call::DatabaseCall;
+
+/// A destination is short, and a tree of JSON takes many times its bytes.
+const BODY_BYTES_MAX: usize = 4 << 10;
+
+pub(crate) async fn start(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let action = |body: &[u8]| destination(body).map(MoveAction::Start);
+    answer(&gateway, path, request, action).await
+}
+
+pub(crate) async fn status(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    answer(&gateway, path, request, |_| Ok(MoveAction::Status)).await
+}
+
+pub(crate) async fn cancel(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    answer(&gateway, path, request, |_| Ok(MoveAction::Cancel)).await
+}
+
+async fn answer(
+    gateway: &D1Gateway,
+    path: DatabasePath,
+    request: Request,
+    action: fn(&[u8]) -> Result<MoveAction, Failure>,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Edit, &head);
+    let work = async {
+        let call = DatabaseCall::read(gateway, caller, path, &head, body).await?;
+        let action = action(call.body())?;
+        let (call, action) = (&call, &action);
+        let work = |options| async move {
+            let database = call.resolved(&options)?;
+            let operation = Operation::Move(database, action.clone());
+            let status: MoveStatus = caller.change(operation, &options).await?;
+            let mut changed_at = None;
+            if *action == MoveAction::Status {
+                changed_at = caller.last_move_ms(database).await?.map(timestamp);
+            }
+            Ok(envelope::success(&MoveReport { status, changed_at }, None))
+        };
+        let asked = match action {
+            MoveAction::Status => {
+                let request = None;
+                let work = |options| work(RequestOptions { request, ..options });
+                return call.at_leader(Effect::Reads, work).await;
+            }
+            MoveAction::Start(_) => Asked::StartMove(&call.database),
+            MoveAction::Cancel => Asked::CancelMove(&call.database),
+        };
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+        call.at_leader(Effect::Writes, work).await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+fn destination(body: &[u8]) -> Result<Destination, Failure> {
+    if body.len() > BODY_BYTES_MAX {
+        return Err(malformed(&format!("it exceeds {BODY_BYTES_MAX} bytes")));
+    }
+    let fields = serde_json::from_slice::<Map<String, Value>>(body);
+    let wanted = fields.and_then(|fields| serde_json::from_value(fields.into()));
+    let wanted: Destination = wanted.map_err(|error| malformed(&error))?;
+    if wanted == Destination::default() {
+        let reason = "a move takes a region or a cell's number, neither given";
+        return Err(invalid_property("to, cell", reason));
+    }
+    Ok(wanted)
+}

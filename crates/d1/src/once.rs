@@ -1,0 +1,87 @@
+//! Gives the retry of an operation on a whole database its first answer.
+
+use axum::response::Response;
+use tidemark_gateway::access::Caller;
+use tidemark_gateway::http::envelope;
+use tidemark_protocol::node::{FirstAnswer, Outcome, Restored};
+use tidemark_protocol::{Failure, RequestId, headers};
+
+use super::databases::{deleted, described};
+use super::time_travel::restored;
+
+/// What a request asks for, with the name or UUID of the database.
+#[derive(Clone, Copy)]
+pub(crate) enum Asked<'r> {
+    /// It creates or branches a database of this name.
+    Create(&'r str),
+    /// It undeletes a database, under this name if the request tells which.
+    Undelete(Option<&'r str>),
+    Edit(&'r str),
+    Delete(&'r str),
+    StartMove(&'r str),
+    CancelMove(&'r str),
+    Restore(&'r str),
+}
+
+/// Does `work`, unless an earlier try of the request has taken effect.
+pub(crate) async fn once<A: From<Response>>(
+    caller: &Caller<'_>,
+    request: Option<RequestId>,
+    asked: Asked<'_>,
+    work: impl Future<Output = Result<A, Failure>>,
+) -> Result<A, Failure> {
+    let Some(request) = request else {
+        return work.await;
+    };
+    if let Some(first) = caller.first_answer(request).await? {
+        return answer_again(asked, first).map(A::from);
+    }
+    let failure = match work.await {
+        Err(failure) => failure,
+        done => return done,
+    };
+    // Another try may have come first since the look-up, or a move may have brought its answer here.
+    match caller.first_answer(request).await {
+        Ok(Some(first)) => answer_again(asked, first).map(A::from),
+        Ok(None) | Err(_) => Err(failure),
+    }
+}
+
+/// Fails if the first answer is that of a different request.
+fn answer_again(asked: Asked<'_>, first: FirstAnswer) -> Result<Response, Failure> {
+    let is_meant =
+        |database: &str| database == first.name || database.parse().ok() == Some(first.uuid);
+    Ok(match (asked, first.outcome) {
+        (Asked::Undelete(None), Outcome::Created(info)) => described(info),
+        (Asked::Create(name) | Asked::Undelete(Some(name)), Outcome::Created(info))
+        | (Asked::Edit(name), Outcome::Edited(info))
+            if is_meant(name) =>
+        {
+            described(info)
+        }
+        (Asked::Delete(name), Outcome::Deleted) if is_meant(name) => deleted(false),
+        (Asked::Delete(name), Outcome::DeletedWithoutHistory) if is_meant(name) => deleted(true),
+        (Asked::StartMove(name), Outcome::MoveStarted(status))
+        | (Asked::CancelMove(name), Outcome::MoveCancelled(status))
+            if is_meant(name) =>
+        {
+            envelope::success(&status, None)
+        }
+        (Asked::Restore(name), Outcome::AlreadyRestored(state)) if is_meant(name) => {
+            restored(Restored {
+                past: state,
+                bookmark: state,
+                previous: state,
+            })
+        }
+        _ => {
+            let text = format!(
+                "Invalid header: {} => names a different request for database '{}', which took effect; this one did not \
+                 run. Give each new request a new id",
+                headers::REQUEST_ID,
+                first.name
+            );
+            return Err(Failure::bad_request(text));
+        }
+    })
+}

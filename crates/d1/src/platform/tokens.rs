@@ -1,0 +1,159 @@
+//! Mints tokens, with the key of `--token-signing-key`. A node without that key asks the home's leader.
+//!
+//! Minting needs the right `administer`, and a minted token never has that. So a token cannot outlive its revocation by minting another.
+//! It also has no more rights, and no longer a life, than the token that asked for it.
+
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tidemark_gateway::access::{Claims, SigningKey};
+use tidemark_protocol::d1::invalid_property;
+use tidemark_protocol::{CellId, Failure, Right};
+use tidemark_router::forwarder::Effect;
+
+use super::databases::refuse_others;
+use super::{Call, refuse, success, unsupported};
+
+/// The body of a request for a token.
+#[derive(Deserialize)]
+struct Asked {
+    #[serde(default)]
+    permissions: Value,
+    #[serde(default)]
+    fine_grained_permissions: Option<Vec<Value>>,
+    #[serde(flatten)]
+    others: Map<String, Value>,
+}
+
+impl Call<'_> {
+    /// Mints a token for one database, or else for all.
+    pub(super) async fn mint(&self, database: Option<&str>) -> Result<Response, Failure> {
+        if let Some(key) = &self.gateway.signing_key {
+            return self.sign(key, database).await;
+        }
+        let without_key = |_| async {
+            let advice = "give the voters of the home cell a key with --token-signing-key";
+            Ok(refuse(&Failure::bad_request(format!(
+                "this cluster mints no tokens: {advice}"
+            ))))
+        };
+        let home = self.gateway.route_to(self.caller, CellId::HOME);
+        home.at_leader(
+            self.head,
+            self.body,
+            Effect::Reads,
+            &self.options,
+            without_key,
+        )
+        .await
+    }
+
+    async fn sign(&self, key: &SigningKey, database: Option<&str>) -> Result<Response, Failure> {
+        let asked: Asked = self.read()?;
+        // Whatever is ignored here would give a token more than was asked for.
+        refuse_others(&asked.others)?;
+        let mut parameters =
+            form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
+        if let Some((name, _)) =
+            parameters.find(|(name, _)| !["expiration", "authorization"].contains(&&**name))
+        {
+            return Err(unsupported(
+                &format!("the parameter '{name}'"),
+                "a token takes expiration and authorization",
+            ));
+        }
+        if asked.permissions["read_attach"]["databases"]
+            .get(0)
+            .is_some()
+        {
+            return Err(unsupported(
+                "the permission read_attach",
+                "there is no ATTACH",
+            ));
+        }
+        if asked
+            .fine_grained_permissions
+            .is_some_and(|it| !it.is_empty())
+        {
+            return Err(unsupported(
+                "fine-grained permissions",
+                "a token has rights on whole databases",
+            ));
+        }
+        let right = match self.parameter("authorization").as_deref() {
+            None | Some("full-access") => Right::Schema,
+            Some("read-only") => Right::Read,
+            Some(other) => {
+                let reason = format!("'{other}' is neither full-access nor read-only");
+                return Err(invalid_property("authorization", reason));
+            }
+        };
+        let now = self.gateway.environment.clock.unix_ms() / 1000;
+        let expires = self.lifetime()?.map(|seconds| now.saturating_add(seconds));
+        let database = match database {
+            Some(name) => Some(self.find(name).await?),
+            None => None,
+        };
+        let named = database.as_ref().map(|it| (it.uuid, it.name.as_str()));
+        self.caller.check_minting(named, right)?;
+        let mut members = Vec::from_iter(
+            database
+                .iter()
+                .map(|it| ("generation", json!(it.restrictions.token_generation))),
+        );
+        if !self
+            .gateway
+            .credential_with(self.head, None)
+            .opens_history()
+        {
+            members.push(("history", json!(false)));
+        }
+        let id = self.gateway.forwarder.new_request_id().to_string();
+        let claims = Claims {
+            sub: Some(named.map_or(super::GROUP, |(_, name)| name).to_owned()),
+            jti: Some(id.clone()),
+            iat: Some(now),
+            nbf: None,
+            exp: expires.into_iter().chain(self.expiry()).min(),
+            // A name may pass to another database.
+            tidemark: Some(
+                [(
+                    right,
+                    vec![named.map_or("*".to_owned(), |(uuid, _)| uuid.to_string())],
+                )]
+                .into(),
+            ),
+        };
+        let token = key.sign_with(&claims, &members);
+        if !self.gateway.authenticator.accepts(&token) {
+            let text = "this node would refuse the token: add the public part of --token-signing-key to --token-key-file, at all nodes";
+            return Err(Failure::bad_request(text));
+        }
+        self.caller.audit_minting(named, id).await;
+        Ok(success(&json!({ "jwt": token })))
+    }
+
+    /// Returns the seconds that a new token is asked to last.
+    fn lifetime(&self) -> Result<Option<u64>, Failure> {
+        let Some(text) = self.parameter("expiration").filter(|it| it != "never") else {
+            return Ok(None);
+        };
+        let invalid = |_| {
+            invalid_property(
+                "expiration",
+                format!("'{text}' is neither never nor a time such as 2w1d30m"),
+            )
+        };
+        Ok(Some(
+            humantime::parse_duration(&text).map_err(invalid)?.as_secs(),
+        ))
+    }
+
+    /// Returns when the request's own token expires, in seconds since 1970.
+    pub(super) fn expiry(&self) -> Option<u64> {
+        self.gateway
+            .credential_with(self.head, None)
+            .expires_ms()
+            .map(|ms| ms / 1000)
+    }
+}

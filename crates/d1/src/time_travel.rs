@@ -1,0 +1,395 @@
+//! Time travel: finds the bookmark of a past state, restores it, or creates a database from it. Only the leader can do
+//! this, and other nodes forward.
+
+use axum::extract::{Query, Request};
+use axum::http::Uri;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tidemark_gateway::access::Caller;
+use tidemark_gateway::http::envelope;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::http::paths::{self, DatabasePath};
+use tidemark_gateway::metrics::Route;
+use tidemark_gateway::sql_request::{Probed, probe};
+use tidemark_protocol::d1::{BranchBody, UndeleteBody, invalid_property, malformed};
+use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery, Moment, Preview, Restored};
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Failure, FailureKind, Operation, ReadContract, Right,
+};
+use tidemark_router::forwarder::Effect;
+use tidemark_router::{Access, Attempt};
+
+use super::databases::{described, flag, number};
+use super::once::{Asked, once};
+use crate::api::{D1Gateway, Shared};
+use crate::database_call::DatabaseCall;
+
+const HISTORY_LIMIT_DEFAULT: u64 = 20;
+const HISTORY_LIMIT_MAX: u64 = 1000;
+
+/// Names a state, in the query string or in a body. It is read as text, so that we word the refusals.
+#[derive(Deserialize)]
+struct Parameters {
+    timestamp: Option<String>,
+    bookmark: Option<String>,
+    if_bookmark: Option<String>,
+    limit: Option<String>,
+    schema: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Named {
+    bookmark: String,
+}
+
+/// The fields are D1's.
+#[derive(Serialize)]
+struct Done {
+    bookmark: String,
+    previous_bookmark: String,
+    message: String,
+}
+
+/// Returns the leader's newest acknowledged state, or the state at a given moment.
+pub(crate) async fn bookmark(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
+    let work = async {
+        let database = paths::database(path)?;
+        let asked = asked(&head.uri)?;
+        let bookmark = asked.bookmark.filter(|_| asked.timestamp.is_none());
+        match past_state(bookmark, asked.timestamp)? {
+            None => present(&gateway, caller, &head, &database).await,
+            Some(moment) => past(&gateway, caller, &head, &database, moment).await,
+        }
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+async fn present(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    head: &Parts,
+    database: &str,
+) -> Result<Response, Failure> {
+    let options = RequestOptions {
+        read: ReadContract::FirstPrimary,
+        ..RequestOptions::read(&head.headers)?
+    };
+    let body = Bytes::new();
+    let effect = Effect::Reads;
+    match probe(gateway, caller, head, &body, database, effect, &options).await? {
+        Probed::Forwarded(response) => Ok(response),
+        Probed::Here(_, bookmark) => Ok(named(&bookmark)),
+    }
+}
+
+async fn past(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    head: &Parts,
+    database: &str,
+    moment: Moment,
+) -> Result<Response, Failure> {
+    let options = RequestOptions::read(&head.headers)?;
+    let find = |options| async move {
+        let id = caller.resolved(database, &options)?;
+        let found = caller.ask(Operation::BookmarkAt(id, moment), &options);
+        Ok(named(&found.await?))
+    };
+    let (route, body) = (gateway.route(caller, Some(database)), Bytes::new());
+    route
+        .at_leader(head, &body, Effect::Reads, &options, find)
+        .await
+}
+
+fn named(bookmark: &Bookmark) -> Response {
+    let bookmark = bookmark.to_string();
+    envelope::success(&Named { bookmark }, None)
+}
+
+/// Lists the transactions of a database, newest first.
+pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
+    let work = async {
+        let call = DatabaseCall::read_long(&gateway, caller, path, &head, body).await?;
+        let asked = asked(&head.uri)?;
+        let limit = asked.limit.as_deref();
+        let limit = number("limit", limit, HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX)?;
+        let query = HistoryQuery {
+            until: past_state(asked.bookmark, asked.timestamp)?,
+            schema_only: flag("schema", asked.schema.as_deref())?,
+            limit: limit.try_into().unwrap_or(usize::MAX),
+        };
+        let call = &call;
+        call.at_leader(Effect::Reads, |options| async move {
+            let history = Operation::History(call.resolved(&options)?, query);
+            let entries: Vec<HistoryEntry> = caller.ask(history, &options).await?;
+            Ok(envelope::success(&entries, None))
+        })
+        .await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Brings a database back to what it was, as one more write.
+pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    restore_with(gateway, path, request, false).await
+}
+
+/// Restores only if nothing was written since a bookmark. It is a route of its own, because an older leader would ignore the condition.
+pub(crate) async fn restore_if(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    restore_with(gateway, path, request, true).await
+}
+
+async fn restore_with(
+    gateway: Shared,
+    path: DatabasePath,
+    request: Request,
+    has_condition: bool,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
+    let work = async {
+        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
+        let mut asked = asked(&head.uri)?;
+        let invalid = |text: &str| Err(invalid_property("if_bookmark", text));
+        let if_newest = match (asked.if_bookmark.take(), has_condition) {
+            (Some(text), true) => Some(
+                text.parse()
+                    .map_err(|error| invalid_property("if_bookmark", error))?,
+            ),
+            (None, false) => None,
+            (Some(_), false) => return invalid("send this request to time_travel/restore_if"),
+            (None, true) => return invalid("Required"),
+        };
+        let to = wanted(asked)?;
+        let call = &call;
+        let work = |options| async move {
+            let restore = Operation::Restore(call.resolved(&options)?, to, if_newest);
+            caller.change(restore, &options).await.map(restored)
+        };
+        let asked = Asked::Restore(&call.database);
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+        call.at_leader(Effect::Writes, work).await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+pub(super) fn restored(restored: Restored) -> Response {
+    let (past, previous) = (restored.past, restored.previous);
+    let message = if restored.bookmark == previous {
+        format!("The database has this state already, at bookmark {previous}: nothing was changed.")
+    } else {
+        format!(
+            "The database was restored to bookmark {past}. To undo this, restore bookmark {previous}."
+        )
+    };
+    let done = Done {
+        bookmark: restored.bookmark.to_string(),
+        previous_bookmark: previous.to_string(),
+        message,
+    };
+    envelope::success(&done, None)
+}
+
+/// What a restore would change, by type and name.
+#[derive(Serialize)]
+struct Previewed {
+    bookmark: String,
+    present_bookmark: String,
+    differences: Vec<Difference>,
+}
+
+/// Reports what a restore would change, and changes nothing.
+pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
+    let work = async {
+        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
+        let to = wanted(asked(&head.uri)?)?;
+        let call = &call;
+        call.at_leader(Effect::Reads, |options| async move {
+            let preview = Operation::Preview(call.resolved(&options)?, to);
+            let preview: Preview = caller.ask(preview, &options).await?;
+            let previewed = Previewed {
+                bookmark: preview.past.to_string(),
+                present_bookmark: preview.present.to_string(),
+                differences: preview.differences,
+            };
+            Ok(envelope::success(&previewed, None))
+        })
+        .await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Creates a deleted database again, with its last state.
+pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Create, &head);
+    let work = async {
+        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
+        let UndeleteBody { new_name } = UndeleteBody::parse(call.body())?;
+        // Any leader can find the cell in which the database was deleted.
+        let route = match call.options.forwarded {
+            true => gateway.route(caller, None),
+            false => gateway.route_to(caller, CellId::HOME),
+        };
+        let former_name = Some(&call.database).filter(|it| it.parse::<DatabaseId>().is_err());
+        let asked = Asked::Undelete(new_name.as_ref().or(former_name).map(String::as_str));
+        let work = |options: RequestOptions| {
+            let work = undelete_here(&call, new_name.clone(), options);
+            once(caller, options.request, asked, work)
+        };
+        route
+            .at_leader(&head, call.body(), Effect::Writes, &call.options, work)
+            .await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+async fn undelete_here(
+    call: &DatabaseCall<'_>,
+    new_name: Option<String>,
+    options: RequestOptions,
+) -> Result<Attempt<Response>, Failure> {
+    let (caller, directory) = (call.caller, &call.gateway.directory);
+    let found = caller.resolve_deleted(&call.database, &options).await;
+    if directory.has_cells() {
+        let mut cell = match &found {
+            Ok(database) => {
+                caller.check(*database, Right::Administer)?;
+                directory
+                    .locate_deleted(*database, options.deadline)
+                    .await?
+            }
+            Err(failure) if failure.kind == FailureKind::NoDatabase => None,
+            Err(failure) => return Err(failure.clone()),
+        };
+        caller.check_not_refused()?;
+        if cell.is_none() {
+            // A database that exists gets its refusal from its own cell.
+            cell = call
+                .route()
+                .listing(options.deadline)
+                .await?
+                .map(|it| it.cell);
+        }
+        if let Some(cell) = cell.filter(|cell| *cell != directory.own()) {
+            if directory.is_removed(cell) {
+                let text = format!(
+                    "The history of database {} was in cell {cell}, which was removed",
+                    call.database
+                );
+                return Err(Failure::new(FailureKind::NoDatabase, text));
+            }
+            return Ok(Attempt::InCell(cell));
+        }
+    }
+    options.remaining()?;
+    let database = found.as_ref().ok().copied();
+    let undelete = async {
+        caller
+            .change(Operation::Undelete(found?, new_name), &options)
+            .await
+    };
+    let undeleted = undelete.await;
+    let is_unknown = |it: &Failure| it.kind == FailureKind::NoDatabase;
+    if directory.has_cells() && undeleted.as_ref().is_err_and(is_unknown) {
+        check_home_has_heard(call, database, &options).await?;
+    }
+    Ok(described(undeleted?).into())
+}
+
+/// Fails if a database that this cell cannot undelete may have been deleted in another. The home hears of a move or a deletion only
+/// after the client, and may do so at any moment.
+async fn check_home_has_heard(
+    call: &DatabaseCall<'_>,
+    database: Option<DatabaseId>,
+    options: &RequestOptions,
+) -> Result<(), Failure> {
+    let (directory, deadline) = (&call.gateway.directory, options.deadline);
+    let mut cell = directory.locate(&call.database, deadline).await?;
+    if let (None, Some(database)) = (cell, database) {
+        let deleted_in = directory.locate_deleted(database, deadline).await?;
+        cell = deleted_in.filter(|cell| *cell != directory.own());
+    }
+    let Some(cell) = cell.filter(|cell| !directory.is_removed(*cell)) else {
+        return Ok(());
+    };
+    Err(Failure::unavailable(format!(
+        "database {} was not undeleted, because the home cell last knew it in cell {cell} and has yet to hear of its deletion: \
+         try again",
+        call.database
+    )))
+}
+
+/// Creates a database from a present or past state of another one.
+pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
+    let work = async {
+        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
+        let asked = BranchBody::parse(call.body())?;
+        let name = &asked.name()?.to_owned();
+        let at = past_state(asked.bookmark, asked.timestamp)?;
+        let call = &call;
+        let work = |options| async move {
+            let branch = Operation::Branch(call.resolved(&options)?, at, name.clone());
+            caller.change(branch, &options).await.map(described)
+        };
+        let work = |options: RequestOptions| {
+            once(caller, options.request, Asked::Create(name), work(options))
+        };
+        call.at_leader(Effect::Writes, work).await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+fn asked(uri: &Uri) -> Result<Parameters, Failure> {
+    let query = Query::<Parameters>::try_from_uri(uri);
+    query
+        .map(|Query(asked)| asked)
+        .map_err(|rejection| malformed(&rejection.body_text()))
+}
+
+/// Returns the state to restore. The request must name exactly one.
+fn wanted(asked: Parameters) -> Result<Moment, Failure> {
+    past_state(asked.bookmark, asked.timestamp)?.ok_or_else(|| {
+        let reason = "a restore takes one of them, neither given";
+        invalid_property("bookmark, timestamp", reason)
+    })
+}
+
+/// Returns the state that the request names, if any.
+fn past_state(bookmark: Option<String>, time: Option<String>) -> Result<Option<Moment>, Failure> {
+    match (bookmark, time) {
+        (Some(text), None) => {
+            // Digits alone are more likely a part of a bookmark than a time.
+            let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+            let moment = text.parse::<Moment>().ok().filter(|_| !is_digits);
+            let moment = moment.map_or_else(|| text.parse().map(Moment::Bookmark), Ok);
+            moment.map(Some).map_err(|error| {
+                let text = format!("Invalid property: bookmark => '{text}': {error}");
+                Failure::new(FailureKind::BadBookmark, text)
+            })
+        }
+        (None, Some(text)) => moment("timestamp", &text).map(Some),
+        (None, None) => Ok(None),
+        (Some(_), Some(_)) => {
+            let reason = "one of them names a state, both given";
+            Err(invalid_property("bookmark, timestamp", reason))
+        }
+    }
+}
+
+/// Parses a moment. `property` names the value in errors.
+pub(crate) fn moment(property: &str, text: &str) -> Result<Moment, Failure> {
+    text.parse::<Moment>()
+        .map_err(|error| invalid_property(property, error))
+}

@@ -1,0 +1,436 @@
+//! `import`: runs a file of SQL as one transaction.
+//!
+//! 1. `init` with the md5 of a file returns an upload link. If the file is here already, it acts as `ingest`.
+//! 2. `ingest` begins to run the file, unless it is running already, and answers as a poll does.
+//! 3. `poll` waits at most [`HOLD`] for the job to end, and returns the messages since the last poll. A client can
+//!    fetch the result again for 30 s by the job's bookmark, since an answer may be lost. D1 returns it only once.
+//!
+//! A repeated `ingest` joins the running job of its file or gets its result, unless the file was uploaded again. An
+//! `init` joins a running job, or gets a success that no client has fetched yet. Otherwise it begins anew.
+//!
+//! D1 cancels an import that no client polls. Here it continues, and its result is forgotten after a while.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use tidemark_gateway::access::Caller;
+use tidemark_gateway::http::envelope;
+use tidemark_gateway::http::paths::DatabasePath;
+use tidemark_gateway::metrics::Route;
+use tidemark_gateway::sql_request::Probed;
+use tidemark_gateway::transfer::spool::SpoolFile;
+use tidemark_host::Deadline;
+use tidemark_protocol::convert::{Converted, SourceFile};
+use tidemark_protocol::d1::{invalid_property, malformed};
+use tidemark_protocol::node::Answer;
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, Operation, RequestId};
+use tidemark_router::forwarder::Effect;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::conversion::{implied_source, to_sql};
+use super::link_base::{LinkBase, Purpose};
+use super::report::{self, Kind};
+use super::routing::route_to_leader;
+use super::{RUN_MAX, cut_off, encoding, file_name, moved, spawn_job};
+use crate::api::{D1Gateway, Shared};
+use crate::database_call::DatabaseCall;
+use crate::transfer_state::jobs::{JobId, Stage};
+use crate::transfer_state::links::{Upload, UploadLink};
+use crate::transfer_state::{Etag, Imported, JobsOf, Secret};
+
+/// Characters of a file's name in a message.
+const NAME_SHOWN_MAX: usize = 100;
+/// D1's words for a second import.
+const BUSY: &str = "Currently processing a long-running import.";
+/// Follows D1's words for a missing file.
+const UPLOAD_LOST: &str = ". A move of the database or a change of its leader loses an upload. Upload the file again, \
+                           unless an earlier try has imported it";
+/// A node remembers for at least this long that a request id took effect.
+const REMEMBERED_MIN: Duration = Duration::from_secs(14 * 60);
+/// The node repeats this answer if the first one was too large to keep.
+const FORGOTTEN: &[u8] = b"[]";
+/// The `meta` that is reported in that case.
+const META_FORGOTTEN: &str = r#"{"duration":0,"changes":0,"last_row_id":0,"changed_db":true,"size_after":0,"rows_read":0,"rows_written":0}"#;
+const IMPORTS: JobsOf<Etag, Imported> = |state| &mut state.imports;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Action {
+    Init(Etag),
+    Ingest { etag: Etag, filename: String },
+    Poll { at: String },
+}
+
+/// The fields are read as text, so that we word the refusals.
+#[derive(Deserialize)]
+struct Body {
+    action: Option<String>,
+    etag: Option<String>,
+    filename: Option<String>,
+    current_bookmark: Option<String>,
+    source: Option<SourceFile>,
+}
+
+impl Action {
+    /// Also returns what the client says of a file that is to be converted.
+    pub(super) fn parse(body: &[u8]) -> Result<(Self, Option<SourceFile>), Failure> {
+        let body: Body = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
+        let required = |name| invalid_property(name, "Required");
+        let etag = || {
+            let etag = body.etag.as_deref().ok_or_else(|| required("etag"))?;
+            etag.parse()
+                .map_err(|error| invalid_property("etag", error))
+        };
+        let action = match body.action.as_deref().ok_or_else(|| required("action"))? {
+            "init" => Self::Init(etag()?),
+            "ingest" => Self::Ingest {
+                etag: etag()?,
+                filename: body.filename.ok_or_else(|| required("filename"))?,
+            },
+            "poll" => Self::Poll {
+                at: body
+                    .current_bookmark
+                    .ok_or_else(|| required("current_bookmark"))?,
+            },
+            other => {
+                let reason = format!("'{other}' is none of 'init', 'ingest' and 'poll'");
+                return Err(invalid_property("action", reason));
+            }
+        };
+        Ok((action, body.source))
+    }
+
+    fn effect(&self) -> Effect {
+        match self {
+            Self::Init(_) | Self::Ingest { .. } => Effect::Writes,
+            Self::Poll { .. } => Effect::Reads,
+        }
+    }
+}
+
+/// The answer that gives a client its upload link.
+#[derive(Serialize)]
+struct UploadOffer {
+    success: bool,
+    #[serde(rename = "type")]
+    kind: Kind,
+    filename: String,
+    upload_url: String,
+    messages: [&'static str; 0],
+}
+
+pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Import, &head);
+    let work = async {
+        let call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
+        let (action, source) = Action::parse(call.body())?;
+        if let Action::Poll { at } = &action
+            && gateway.directory.has_cells()
+        {
+            return moved::poll(&call, IMPORTS, at, |status| {
+                report::status(Kind::Import, status)
+            })
+            .await;
+        }
+        let (database, at) = match route_to_leader(&call, action.effect()).await? {
+            Probed::Forwarded(response) => return Ok(response),
+            Probed::Here(database, at) => (database, at),
+        };
+        let job = match action {
+            Action::Poll { at } => {
+                let state = gateway.transfers.state.lock();
+                state.imports.named(database, &at, Instant::now())
+            }
+            Action::Ingest { etag, filename } if filename != file_name(database, etag) => {
+                return Ok(missing(&filename, ""));
+            }
+            Action::Init(etag) | Action::Ingest { etag, .. } => {
+                let phase = if matches!(action, Action::Init(_)) {
+                    Phase::Init
+                } else {
+                    Phase::Ingest
+                };
+                match begin(&gateway, &call, database, etag, source, phase, at)? {
+                    Begun::Job(job) => Some(job),
+                    Begun::Busy => return Ok(report::refusal(Kind::Import, BUSY)),
+                    Begun::NoFile if phase == Phase::Init => {
+                        let link = LinkBase::back(&head.headers)?;
+                        return offer_upload(&gateway, &link, database, etag);
+                    }
+                    Begun::NoFile => {
+                        let advice = gateway.directory.has_cells().then_some(UPLOAD_LOST);
+                        return Ok(missing(&file_name(database, etag), advice.unwrap_or("")));
+                    }
+                }
+            }
+        };
+        let status = gateway.transfers.poll(IMPORTS, job, &call.options).await?;
+        Ok(report::status(Kind::Import, status))
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// The action that asks to run a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    Init,
+    Ingest,
+}
+
+/// The outcome of trying to run a file.
+enum Begun {
+    Job(JobId),
+    /// Another import of the database is running.
+    Busy,
+    NoFile,
+}
+
+fn offer_upload(
+    gateway: &D1Gateway,
+    link: &LinkBase,
+    database: DatabaseId,
+    etag: Etag,
+) -> Result<Response, Failure> {
+    let transfers = &gateway.transfers;
+    let secret = Secret(gateway.environment.random.bytes16());
+    let now = Instant::now();
+    let slot = UploadLink {
+        database,
+        etag,
+        expires: now + transfers.spool()?.config.age_max,
+    };
+    transfers.state.lock().links.announce(secret, slot, now);
+    let offer = UploadOffer {
+        success: true,
+        kind: Kind::Import,
+        filename: file_name(database, etag),
+        upload_url: link.url(Purpose::Upload, secret, gateway.directory.own()),
+        messages: [],
+    };
+    Ok(envelope::success(&offer, None))
+}
+
+/// Begins to run a file, unless the request concerns a job that is running or has ended.
+fn begin(
+    gateway: &Arc<D1Gateway>,
+    call: &DatabaseCall<'_>,
+    database: DatabaseId,
+    etag: Etag,
+    source: Option<SourceFile>,
+    phase: Phase,
+    at: Bookmark,
+) -> Result<Begun, Failure> {
+    let transfers = &gateway.transfers;
+    let now = Instant::now();
+    let mut state = transfers.state.lock();
+    let is_here = state.links.upload(database, etag, now).is_some();
+    match state.imports.about(database, &etag, now) {
+        Some((job, Stage::Running)) => return Ok(Begun::Job(job)),
+        // If the file is here, it arrived after that job ended, or is to be retried.
+        Some((job, stage)) if !is_here && (phase == Phase::Ingest || stage == Stage::Done) => {
+            return Ok(Begun::Job(job));
+        }
+        _ => {}
+    }
+    if !is_here {
+        return Ok(Begun::NoFile);
+    }
+    if state.imports.is_running(database) {
+        return Ok(Begun::Busy);
+    }
+    let permit = transfers.enter()?;
+    let Some(upload) = state.links.begin(database, etag, call.options.request, now) else {
+        return Ok(Begun::NoFile);
+    };
+    let Ok(job) = state.imports.begin(database, etag, at, now) else {
+        return Ok(Begun::Busy);
+    };
+    state.imports.add_message(job, "Starting import...");
+    drop(state);
+    transfers.expire_later(upload.expires);
+    let (gateway, caller) = (Arc::clone(gateway), call.caller.detach());
+    spawn_job(transfers, IMPORTS, job, async move {
+        let caller = &gateway.guard.attach(caller);
+        run(&gateway, caller, database, etag, upload, source, job).await;
+        drop(permit);
+    });
+    Ok(Begun::Job(job))
+}
+
+async fn run(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    database: DatabaseId,
+    etag: Etag,
+    upload: Upload<Arc<SpoolFile>>,
+    source: Option<SourceFile>,
+    job: JobId,
+) {
+    let (file, request) = (upload.file, upload.request);
+    // However long a retry waits for the writer, the node must still remember the first try when it runs.
+    let until = upload.begun.map_or(RUN_MAX, |begun| {
+        (begun + REMEMBERED_MIN).saturating_duration_since(Instant::now())
+    });
+    let deadline = RUN_MAX.min(until);
+    let bytes = file.bytes();
+    info!(%database, bytes, %request, "import begins");
+    let source = match source {
+        None => implied_source(gateway, &file).await,
+        given => given,
+    };
+    let outcome = match source {
+        None => {
+            let warn = |text: &str| {
+                gateway
+                    .transfers
+                    .state
+                    .lock()
+                    .imports
+                    .add_message(job, text)
+            };
+            execute(gateway, caller, database, file, request, deadline, warn).await
+        }
+        Some(source) => {
+            convert_and_execute(
+                gateway,
+                caller,
+                database,
+                (file, source),
+                request,
+                deadline,
+                job,
+            )
+            .await
+        }
+    };
+    match &outcome {
+        Ok(Imported { num_queries, .. }) => info!(%database, %request, num_queries, "import ended"),
+        // SQLite's refusal quotes the statement, with values that must not outlive an erasure.
+        Err(failure) if failure.kind == tidemark_protocol::FailureKind::Sql => {
+            warn!(%database, %request, kind = failure.kind.name(), "import failed")
+        }
+        Err(failure) => {
+            warn!(%database, %request, kind = failure.kind.name(), %failure, "import failed")
+        }
+    }
+    let mut state = gateway.transfers.state.lock();
+    // Keep the file after a retryable failure: the retry needs no upload, and counts once.
+    if !outcome
+        .as_ref()
+        .is_err_and(|failure| failure.kind.retryable())
+    {
+        state.links.remove(database, etag, request);
+    }
+    if let Ok(imported) = &outcome {
+        let message = if imported.is_forgotten {
+            "Processed by an earlier request.".to_owned()
+        } else {
+            format!("Processed {} queries.", imported.num_queries)
+        };
+        state.imports.add_message(job, message);
+    }
+    let end = outcome.map_err(|failure| gateway.explain_move(database, failure).message);
+    state.imports.end(job, end, Instant::now());
+    drop(state);
+    gateway.transfers.notify_end();
+}
+
+/// Imports a file that is not SQL. A failure names the place in that file.
+async fn convert_and_execute(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    database: DatabaseId,
+    (file, source): (Arc<SpoolFile>, SourceFile),
+    request: RequestId,
+    deadline: Duration,
+    job: JobId,
+) -> Result<Imported, Failure> {
+    let begun = Instant::now();
+    let name: String = source.name.chars().take(NAME_SHOWN_MAX).collect();
+    let located = |converted: &Converted, failure: Failure| Failure {
+        message: converted.locate(&name, &failure.message),
+        ..failure
+    };
+    let sql = to_sql(gateway, caller, database, file, source, deadline).await;
+    let (sql, converted) = sql.map_err(|failure| located(&Converted::default(), failure))?;
+    for note in &converted.notes {
+        let mut state = gateway.transfers.state.lock();
+        state.imports.add_message(job, note);
+    }
+    let left = deadline.saturating_sub(begun.elapsed());
+    // The notes have the warnings already.
+    let imported = execute(gateway, caller, database, sql, request, left, |_| ()).await;
+    imported.map_err(|failure| located(&converted, failure))
+}
+
+async fn execute(
+    gateway: &D1Gateway,
+    caller: &Caller<'_>,
+    database: DatabaseId,
+    file: Arc<SpoolFile>,
+    request: RequestId,
+    deadline: Duration,
+    warn: impl FnOnce(&str),
+) -> Result<Imported, Failure> {
+    let spool = Arc::clone(gateway.transfers.spool()?);
+    let read = spawn_blocking(move || {
+        let (spooled, file) = encoding::in_utf_8(file, &spool)?;
+        let warning = cut_off::check(&file, spooled.bytes())?;
+        Ok::<_, Failure>((spooled, file, warning))
+    });
+    let (spooled, file, warning) = read.await.expect("reading a file does not panic")?;
+    if let Some(warning) = warning {
+        warn(warning);
+    }
+    let import = Operation::Import(database, Arc::new(file));
+    let answer = caller
+        .run(import, Deadline::after(deadline), Some(request))
+        .await?;
+    // Until here the file counts against the spool's limits.
+    drop(spooled);
+    imported(&answer)
+}
+
+/// The one element of a script's answer.
+#[derive(Deserialize)]
+struct Element {
+    num_queries: u64,
+    meta: Box<RawValue>,
+}
+
+fn imported(answer: &Answer) -> Result<Imported, Failure> {
+    let final_bookmark = answer.bookmark.to_string();
+    if answer.repeated && &answer.results[..] == FORGOTTEN {
+        let meta = RawValue::from_string(META_FORGOTTEN.to_owned());
+        return Ok(Imported {
+            num_queries: 0,
+            meta: meta.expect("it is JSON"),
+            final_bookmark,
+            is_forgotten: true,
+        });
+    }
+    let read: Result<[Element; 1], _> = serde_json::from_slice(&answer.results);
+    let [Element { num_queries, meta }] = read.map_err(|error| {
+        // The import has taken effect all the same.
+        let text = format!("the import took effect, but its answer cannot be read: {error}");
+        Failure::internal(text)
+    })?;
+    Ok(Imported {
+        num_queries,
+        meta,
+        final_bookmark,
+        is_forgotten: false,
+    })
+}
+
+fn missing(filename: &str, advice: &str) -> Response {
+    let shown: String = filename.chars().take(NAME_SHOWN_MAX).collect();
+    let error = format!("Input file {shown} missing or invalid{advice}");
+    report::refusal(Kind::Import, &error)
+}

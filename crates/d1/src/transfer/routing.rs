@@ -1,0 +1,49 @@
+//! Finds the node that answers a request about an import or an export.
+//!
+//! That is the node with the database's newest state. A trivial read at the leader finds it, and returns that state's
+//! bookmark. Only an export can ask for an older state: see [`route_export`].
+
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::sql_request::{Probed, probe};
+use tidemark_protocol::{Failure, Freshness, OnMiss, ReadContract};
+use tidemark_router::forwarder::Effect;
+
+use crate::database_call::DatabaseCall;
+
+/// Forwards the request unless this node leads.
+pub(super) async fn route_to_leader(
+    call: &DatabaseCall<'_>,
+    effect: Effect,
+) -> Result<Probed, Failure> {
+    route_by(ReadContract::Primary, call, effect).await
+}
+
+/// Like [`route_to_leader`], but keeps the export here for a client that takes any state: `first-unconstrained`, and
+/// stale on a miss.
+pub(super) async fn route_export(
+    call: &DatabaseCall<'_>,
+    effect: Effect,
+) -> Result<Probed, Failure> {
+    let options = &call.options;
+    let takes_any = options.read == ReadContract::FirstUnconstrained
+        && options.freshness == Freshness::Any
+        && options.on_miss == OnMiss::Stale;
+    if takes_any {
+        return route_by(options.read, call, effect).await;
+    }
+    route_to_leader(call, effect).await
+}
+
+async fn route_by(
+    read: ReadContract,
+    call: &DatabaseCall<'_>,
+    effect: Effect,
+) -> Result<Probed, Failure> {
+    let options = RequestOptions {
+        read,
+        ..call.options
+    };
+    let (gateway, head, body) = (call.gateway, call.head, call.body());
+    let (caller, database) = (call.caller, &call.database);
+    probe(gateway, caller, head, body, database, effect, &options).await
+}

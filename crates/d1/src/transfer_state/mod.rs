@@ -1,0 +1,130 @@
+//! The files, links and jobs of imports and exports. The handlers are in `transfer`; Hrana's dumps and pulls use
+//! the spool too.
+
+mod converter;
+pub(crate) mod jobs;
+pub(crate) mod links;
+mod secret;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::transfer::spool::SpoolFile;
+use tidemark_gateway::transfer::{HOLD, TransferResources};
+use tidemark_protocol::Failure;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use self::converter::Converter;
+use self::jobs::{JobId, JobStatus, Jobs};
+use self::links::Links;
+pub(crate) use self::secret::{Etag, Secret};
+
+/// How long after its first try an import of unknown outcome may be retried. It is well below the 15 minutes for which
+/// a node remembers request ids.
+pub(crate) const RETRIED_MAX: Duration = Duration::from_secs(600);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportFile {
+    pub(crate) name: String,
+    pub(crate) secret: Secret,
+    /// Whether it has a past state.
+    pub(crate) is_past: bool,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Imported {
+    pub(crate) num_queries: u64,
+    pub(crate) meta: Box<RawValue>,
+    pub(crate) final_bookmark: String,
+    /// An earlier try ran the import, and its answer is forgotten.
+    #[serde(skip)]
+    pub(crate) is_forgotten: bool,
+}
+
+/// What a node knows of imports and exports.
+#[derive(derive_more::Deref)]
+pub(crate) struct Transfers {
+    #[deref]
+    resources: Arc<TransferResources>,
+    pub(crate) converter: Converter,
+    pub(crate) state: Mutex<TransferState>,
+    /// Signals that a job has ended.
+    ended: watch::Sender<()>,
+}
+
+/// The jobs and links, under one lock.
+#[derive(Default)]
+pub(crate) struct TransferState {
+    pub(crate) imports: Jobs<Etag, Imported>,
+    pub(crate) exports: Jobs<(), ExportFile>,
+    pub(crate) links: Links<Arc<SpoolFile>>,
+}
+
+/// Selects the imports or the exports.
+pub(crate) type JobsOf<K, R> = fn(&mut TransferState) -> &mut Jobs<K, R>;
+
+impl Transfers {
+    pub(crate) fn new(resources: Arc<TransferResources>) -> Arc<Self> {
+        Arc::new(Self {
+            resources,
+            converter: Converter::default(),
+            state: Mutex::default(),
+            ended: watch::Sender::new(()),
+        })
+    }
+
+    /// Returns the status of a job once it has ended, or after [`HOLD`] or half of the request's time. Returns `None` if
+    /// there is no such job.
+    pub(crate) async fn poll<K: PartialEq, R: Clone>(
+        &self,
+        jobs: JobsOf<K, R>,
+        job: Option<JobId>,
+        options: &RequestOptions,
+    ) -> Result<Option<JobStatus<R>>, Failure> {
+        let Some(job) = job else { return Ok(None) };
+        let until = Instant::now() + HOLD.min(options.remaining()? / 2);
+        let mut ended = self.ended.subscribe();
+        while jobs(&mut self.state.lock()).runs(job) {
+            if timeout_at(until, ended.changed()).await.is_err() {
+                break;
+            }
+        }
+        Ok(jobs(&mut self.state.lock()).poll(job, Instant::now()))
+    }
+
+    pub(crate) fn notify_end(&self) {
+        self.ended.send_replace(());
+    }
+
+    /// Keeps files that wait for a client from filling the spool or the disk for an hour. Fails if no further file should begin.
+    pub(crate) fn make_room(self: &Arc<Self>) -> Result<(), Failure> {
+        /// How long such files stay once no further one may begin.
+        const LAST_MINUTE: Duration = Duration::from_secs(60);
+        let spool = self.spool()?;
+        let links = &mut self.state.lock().links;
+        while spool.is_half_full() && links.forget_oldest_fetched() {}
+        spool.check_room().map_err(|error| {
+            let latest = Instant::now() + LAST_MINUTE;
+            links.expire_by(latest);
+            self.expire_later(latest);
+            error.into()
+        })
+    }
+
+    /// Removes expired files at `at`, even if no further request comes.
+    pub(crate) fn expire_later(self: &Arc<Self>, at: Instant) {
+        let transfers = Arc::downgrade(self);
+        // The task is detached. It ends by itself, and every request does the same cleanup.
+        drop(tokio::spawn(async move {
+            sleep_until(at).await;
+            if let Some(transfers) = transfers.upgrade() {
+                transfers.state.lock().links.expire(Instant::now());
+            }
+        }));
+    }
+}

@@ -1,0 +1,101 @@
+//! The state and the routes that this crate adds to the gateway.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::Method;
+use tidemark_gateway::routing::{Entry, get, methods_and_paths, post, router_of};
+use tidemark_gateway::{Api, DirectAnswer, Gateway, GatewayConfig};
+
+use crate::bookmark_cache::BookmarkCache;
+use crate::handlers::{self, Form};
+use crate::{dump, embedded};
+
+/// How a handler receives the [`HranaGateway`].
+pub(crate) type Shared = State<Arc<HranaGateway>>;
+
+/// The gateway, with the state that only this crate's handlers use.
+#[derive(derive_more::Deref)]
+pub(crate) struct HranaGateway {
+    #[deref]
+    gateway: Arc<Gateway>,
+    pub(crate) bookmarks: BookmarkCache,
+}
+
+/// Starts Hrana on a gateway.
+pub fn start(gateway: &Arc<Gateway>, _: &GatewayConfig) -> Arc<dyn Api> {
+    Arc::new(HranaGateway {
+        gateway: Arc::clone(gateway),
+        bookmarks: BookmarkCache::default(),
+    })
+}
+
+impl Api for HranaGateway {
+    fn router(self: Arc<Self>) -> Router {
+        let mut all = entries();
+        // These routes are not part of the OpenAPI description.
+        all.extend([
+            get("/", handlers::root),
+            get("/db/{database}", handlers::root_of),
+            // A client whose URL lacks its trailing slash sends these paths.
+            post("/db/v1/execute", handlers::nameless),
+            post("/db/v1/batch", handlers::nameless),
+            post("/db/v2/pipeline", handlers::nameless),
+            post("/db/v3/pipeline", handlers::nameless),
+            post("/db/v3/cursor", handlers::nameless),
+        ]);
+        router_of(all, &self)
+    }
+
+    fn answer_directly(&self, request: Request) -> DirectAnswer<'_> {
+        match handlers::match_path(request.method(), request.uri().path()) {
+            Some(path) => {
+                ControlFlow::Break(Box::pin(handlers::run(self, path, request, Form::Pipeline)))
+            }
+            None => ControlFlow::Continue(request),
+        }
+    }
+}
+
+/// Returns this crate's methods and paths, as `openapi.json` has them.
+pub fn routes() -> Vec<(Method, &'static str)> {
+    methods_and_paths(entries())
+}
+
+/// The routes that `openapi.json` must describe.
+fn entries() -> Vec<Entry<HranaGateway>> {
+    vec![
+        post("/v1/execute", handlers::execute),
+        post("/v1/batch", handlers::batch),
+        get("/v2", handlers::version),
+        get("/v3", handlers::version),
+        post("/v2/pipeline", handlers::pipeline),
+        post("/v3/pipeline", handlers::pipeline),
+        post("/v3/cursor", handlers::cursor),
+        post("/db/{database}/v1/execute", handlers::execute),
+        post("/db/{database}/v1/batch", handlers::batch),
+        get("/db/{database}/v2", handlers::version),
+        get("/db/{database}/v3", handlers::version),
+        post("/db/{database}/v2/pipeline", handlers::pipeline),
+        post("/db/{database}/v3/pipeline", handlers::pipeline),
+        post("/db/{database}/v3/cursor", handlers::cursor),
+        get("/dump", dump::dump),
+        get("/db/{database}/dump", dump::dump),
+        get("/info", embedded::info),
+        get("/export/{generation}", embedded::export),
+        get("/sync/{generation}/{from}/{to}", embedded::sync),
+        post("/sync/{generation}/{from}/{to}", embedded::push),
+        get("/db/{database}/info", embedded::info),
+        get("/db/{database}/export/{generation}", embedded::export),
+        get(
+            "/db/{database}/sync/{generation}/{from}/{to}",
+            embedded::sync,
+        ),
+        post(
+            "/db/{database}/sync/{generation}/{from}/{to}",
+            embedded::push,
+        ),
+    ]
+}

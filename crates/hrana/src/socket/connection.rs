@@ -1,0 +1,520 @@
+//! The streams, cursors and stored texts of one WebSocket.
+//!
+//! Clients do not wait for answers: a cursor is fetched from before it is open. So all that concerns a stream, its cursors
+//! included, waits in the stream's queue. Large requests and unfetched entries count among the node's bodies.
+//! The small ones, the streams and the stored texts count among the memory of sockets.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use axum::extract::ws::close_code;
+use axum::http::HeaderValue;
+use axum::http::header::AUTHORIZATION;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use serde_json::json;
+use tidemark_gateway::http::admission::BodyPermit;
+use tidemark_host::budget::{Holder, Pool, Reservation};
+
+use super::exchange::{AROUND_BYTES, Client};
+use crate::baton::{self, Baton};
+use crate::job::Work;
+use crate::refusal::{of_statement, refusal};
+use crate::run_requests::write;
+use crate::wire::{Message, Refusal, Request, SocketRequest, Text, is_too_large};
+
+/// Requests of one connection that are not answered yet. Beyond that it is not read.
+const WAITING_MAX: usize = 128;
+/// Streams of one connection, and cursors.
+const STREAMS_MAX: usize = 1024;
+/// Bytes of the texts that a connection may store.
+const TEXT_BYTES_MAX: usize = 4 << 20;
+/// Texts that a connection may store. Clients count on 100.
+const TEXTS_MAX: usize = 1024;
+/// About the memory of a stream, and of a stored text or a waiting request besides its bytes.
+const STREAM_BYTES: usize = 1536;
+const ENTRY_BYTES: usize = 256;
+/// A connection has this much for streams, cursors and waiting requests, however much the others keep.
+const OWN_BYTES: usize = 16 << 10;
+/// A waiting request up to this size never stops the reading, since the others may wait for a `COMMIT` behind it.
+const TINY_BYTES_MAX: usize = 1024;
+/// The small results of so many cursors are kept even without room, because their batches have run.
+const SPARED_CURSORS: usize = 32;
+
+/// The client broke the protocol: the code to close the socket with, and why.
+pub(super) struct Violation(pub(super) u16, pub(super) String);
+
+fn violation(text: impl Into<String>) -> Violation {
+    Violation(close_code::POLICY, text.into())
+}
+
+fn unreadable(error: &serde_json::Error) -> Violation {
+    let code = if is_too_large(error) {
+        close_code::SIZE
+    } else {
+        close_code::INVALID
+    };
+    Violation(code, error.to_string())
+}
+
+pub(super) struct Connection {
+    client: Arc<Client>,
+    /// How the last `hello` was answered.
+    greeted: Option<Result<(), Refusal>>,
+    /// Whether any `hello` was accepted.
+    pub(super) was_admitted: bool,
+    /// The streams that the client has not closed, by its numbers. `None`: it failed to open.
+    numbers: BTreeMap<i32, Option<Key>>,
+    streams: BTreeMap<Key, Stream>,
+    last_key: Key,
+    /// The stream of each cursor that the client has not closed.
+    cursors: BTreeMap<i32, Option<Key>>,
+    texts: BTreeMap<i32, String>,
+    memory_of_texts: BTreeMap<i32, Reservation>,
+    /// A pool of [`OWN_BYTES`].
+    own_memory: Pool,
+    /// A request waits although the node is short of memory. No other is read before one is answered.
+    lacks_memory: bool,
+    working: FuturesUnordered<BoxFuture<'static, Done>>,
+    /// Requests that are not answered.
+    waiting: usize,
+    answers: VecDeque<Outgoing>,
+}
+
+/// A message for the client. A large one counts among the node's answers.
+pub(super) type Outgoing = (Bytes, BodyPermit);
+
+/// Identifies a stream, and is never reused. A client may reuse a stream's number while its last requests still wait.
+type Key = u64;
+
+struct Stream {
+    baton: Baton,
+    is_busy: bool,
+    /// Each operation has the id of its request, and its memory if it waits for another.
+    queue: VecDeque<(i32, Operation, Option<Reservation>)>,
+    /// The entries of each cursor that were not fetched, one a line.
+    cursors: BTreeMap<i32, Result<(Bytes, Reservation), Refusal>>,
+    _memory: Reservation,
+}
+
+enum Operation {
+    Run(Result<(Work, BodyPermit), Refusal>, Then),
+    Fetch(i32, usize),
+    CloseCursor(i32),
+}
+
+/// What becomes of the result of a job.
+#[derive(Clone, Copy)]
+enum Then {
+    Answer,
+    OpenCursor(i32),
+    CloseStream,
+}
+
+/// A job that has ended.
+struct Done {
+    key: Key,
+    id: i32,
+    then: Then,
+    baton: Baton,
+    result: Result<Bytes, Refusal>,
+}
+
+impl Connection {
+    pub(super) fn new(client: Client) -> Self {
+        Self {
+            client: Arc::new(client),
+            greeted: None,
+            was_admitted: false,
+            numbers: BTreeMap::new(),
+            streams: BTreeMap::new(),
+            last_key: 0,
+            cursors: BTreeMap::new(),
+            texts: BTreeMap::new(),
+            memory_of_texts: BTreeMap::new(),
+            own_memory: Pool::new(OWN_BYTES),
+            lacks_memory: false,
+            working: FuturesUnordered::new(),
+            waiting: 0,
+            answers: VecDeque::new(),
+        }
+    }
+
+    /// Whether another message may be read.
+    pub(super) fn has_room(&self) -> bool {
+        self.waiting < WAITING_MAX && !self.lacks_memory
+    }
+
+    /// Does what a message asks for, or queues it.
+    pub(super) async fn receive(&mut self, text: &str) -> Result<(), Violation> {
+        let message = serde_json::from_str(text);
+        match message.map_err(|error| unreadable(&error))? {
+            Message::Hello(token) => Box::pin(self.hello(token)).await,
+            Message::Request(id, request) => {
+                self.waiting += 1;
+                let result = match self.greeted.clone() {
+                    None => return Err(violation("a request came before hello")),
+                    Some(Err(refused)) => Some(Err(refused)),
+                    Some(Ok(())) => self.request(id, request, text.len())?,
+                };
+                if let Some(result) = result {
+                    self.answer(id, result);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Works until there is something to send. Returns `None` if no job is running. It is safe to cancel.
+    pub(super) async fn next_answer(&mut self) -> Option<Outgoing> {
+        if self.answers.is_empty() {
+            let done = self.working.next().await?;
+            self.finish(done);
+        }
+        self.answers.pop_front()
+    }
+
+    /// Undoes the transactions that the client has left open.
+    pub(super) async fn end(mut self) {
+        self.working.clear();
+        let close = Work::Message(Request::Close);
+        let mut closing = Vec::new();
+        for Stream { baton, .. } in self.streams.values_mut() {
+            if baton.state.open.is_some() {
+                closing.push(self.client.exchange(baton, &close));
+            }
+        }
+        join_all(closing).await;
+    }
+
+    async fn hello(&mut self, token: Option<String>) -> Result<(), Violation> {
+        let mut head = self.client.head.clone();
+        head.headers.remove(AUTHORIZATION);
+        if let Some(token) = token {
+            let token = HeaderValue::try_from(format!("Bearer {token}"));
+            let token = token.map_err(|_| violation("the token is not plain text"))?;
+            head.headers.insert(AUTHORIZATION, token);
+        }
+        let client = Client {
+            gateway: Arc::clone(&self.client.gateway),
+            name: self.client.name.clone(),
+            head,
+        };
+        // An empty pipeline checks the token and runs nothing.
+        let nothing = Work::Requests(Vec::new());
+        let greeted = client.exchange(&mut Baton::default(), &nothing).await;
+        let answer = match &greeted {
+            Ok(_) => {
+                self.client = Arc::new(client);
+                self.was_admitted = true;
+                json!({ "type": "hello_ok" })
+            }
+            Err(error) => json!({ "type": "hello_error", "error": error }),
+        };
+        self.greeted = Some(greeted.map(drop));
+        self.answers.push_back((answer.to_string().into(), None));
+        Ok(())
+    }
+
+    /// Returns the result, unless the request joins the queue of a stream. `bytes` are those of its message.
+    fn request(
+        &mut self,
+        id: i32,
+        request: SocketRequest,
+        mut bytes: usize,
+    ) -> Result<Option<Result<Bytes, Refusal>>, Violation> {
+        let key_of = |open: &BTreeMap<i32, Option<Key>>, what: &str, number: i32| {
+            let key = open.get(&number).copied();
+            key.ok_or_else(|| violation(format!("{what} {number} is not open")))
+        };
+        let (key, operation) = match request {
+            SocketRequest::OpenStream(number) => return self.open_stream(number).map(Some),
+            SocketRequest::StoreSql(number, sql) => return Ok(Some(self.store(number, sql))),
+            SocketRequest::CloseSql(number) => {
+                self.forget(number);
+                return Ok(Some(Ok(plain("close_sql"))));
+            }
+            SocketRequest::InStream(number, request) => {
+                let key = key_of(&self.numbers, "stream", number)?;
+                let then = if request == Request::Close {
+                    self.numbers.remove(&number);
+                    Then::CloseStream
+                } else {
+                    Then::Answer
+                };
+                let work = self.prepare(Work::Message(request), &mut bytes);
+                (key, Operation::Run(work, then))
+            }
+            SocketRequest::OpenCursor {
+                stream,
+                cursor,
+                batch,
+            } => {
+                let key = key_of(&self.numbers, "stream", stream)?;
+                if self.cursors.len() >= STREAMS_MAX || self.cursors.insert(cursor, key).is_some() {
+                    return Err(violation(format!(
+                        "cursor {cursor} is open, or {STREAMS_MAX} are"
+                    )));
+                }
+                let work = self.prepare(Work::Cursor(batch), &mut bytes);
+                (key, Operation::Run(work, Then::OpenCursor(cursor)))
+            }
+            SocketRequest::FetchCursor(cursor, count) => {
+                let key = key_of(&self.cursors, "cursor", cursor)?;
+                (key, Operation::Fetch(cursor, count))
+            }
+            SocketRequest::CloseCursor(cursor) => (
+                self.cursors.remove(&cursor).flatten(),
+                Operation::CloseCursor(cursor),
+            ),
+        };
+        let Some((key, stream)) = key.and_then(|key| Some((key, self.streams.get(&key)?))) else {
+            return Ok(Some(operation.without_stream()));
+        };
+        let bytes = match &operation {
+            Operation::Run(Ok((_, None)), _) => ENTRY_BYTES + bytes,
+            Operation::Run(..) | Operation::Fetch(..) | Operation::CloseCursor(_) => ENTRY_BYTES,
+        };
+        let memory = stream.is_busy.then(|| self.keep_waiting(bytes));
+        let stream = self.streams.get_mut(&key).expect("it is open");
+        stream.queue.push_back((id, operation, memory));
+        self.run_queue(key);
+        Ok(None)
+    }
+
+    fn open_stream(&mut self, number: i32) -> Result<Result<Bytes, Refusal>, Violation> {
+        // The client must also close a stream that failed to open.
+        if self.numbers.len() >= 2 * STREAMS_MAX || self.numbers.insert(number, None).is_some() {
+            return Err(violation(format!(
+                "stream {number} is open, or too many are"
+            )));
+        }
+        if self.streams.len() >= STREAMS_MAX {
+            let text = format!("a connection may have {STREAMS_MAX} streams");
+            return Ok(Err(refusal("TOO_MANY_STREAMS", text)));
+        }
+        let stream = match self.keep(STREAM_BYTES) {
+            Ok(memory) => Stream::new(memory),
+            Err(refused) => return Ok(Err(refused)),
+        };
+        self.last_key += 1;
+        self.numbers.insert(number, Some(self.last_key));
+        self.streams.insert(self.last_key, stream);
+        Ok(Ok(plain("open_stream")))
+    }
+
+    fn store(&mut self, number: i32, sql: String) -> Result<Bytes, Refusal> {
+        // If the new text is refused, the requests behind it must not run the former one.
+        self.forget(number);
+        // A text above the limit is refused for that, whatever memory is left.
+        let memory =
+            self.keep_shared(ENTRY_BYTES + sql.len() * usize::from(sql.len() <= TEXT_BYTES_MAX))?;
+        baton::store(&mut self.texts, number, sql, (TEXTS_MAX, TEXT_BYTES_MAX))?;
+        self.memory_of_texts.insert(number, memory);
+        Ok(plain("store_sql"))
+    }
+
+    fn forget(&mut self, number: i32) {
+        self.texts.remove(&number);
+        self.memory_of_texts.remove(&number);
+    }
+
+    /// Replaces the numbers of stored texts by the texts, which may be gone when the request runs. Adds them to `bytes`,
+    /// and counts the request's memory.
+    fn prepare(&self, mut work: Work, bytes: &mut usize) -> Result<(Work, BodyPermit), Refusal> {
+        let admission = &self.client.gateway.admission;
+        let mut fill = |text: &mut Text| {
+            if let Some(number) = text.sql_id.take() {
+                let sql = baton::stored(&self.texts, number)?;
+                *bytes += sql.len();
+                baton::check_expanded(*bytes, admission.limits())?;
+                text.sql = Some(sql.to_owned());
+            }
+            Ok(())
+        };
+        match &mut work {
+            Work::Message(Request::Execute { stmt }) => fill(&mut stmt.text)?,
+            Work::Message(Request::Sequence { text } | Request::Describe { text }) => fill(text)?,
+            Work::Message(Request::Batch { batch }) | Work::Cursor(batch) => {
+                for step in &mut batch.steps {
+                    fill(&mut step.stmt.text)?;
+                }
+            }
+            Work::Message(_) | Work::Requests(_) | Work::V1(_) => {}
+        }
+        Ok((work, self.hold(*bytes)?))
+    }
+
+    fn hold(&self, bytes: usize) -> Result<BodyPermit, Refusal> {
+        let held = self.client.gateway.admission.hold(&self.client.head, bytes);
+        held.map_err(|failure| of_statement(&failure))
+    }
+
+    /// Reserves memory that this connection keeps between its requests: its own, or else that of all sockets.
+    fn keep(&self, bytes: usize) -> Result<Reservation, Refusal> {
+        let own = self.own_memory.try_reserve(Holder::NODE, bytes);
+        own.map_or_else(|| self.keep_shared(bytes), Ok)
+    }
+
+    fn keep_shared(&self, bytes: usize) -> Result<Reservation, Refusal> {
+        let kept = self.client.gateway.admission.keep(&self.client.head, bytes);
+        kept.map_err(|failure| of_statement(&failure))
+    }
+
+    fn keep_anyway(&self, bytes: usize) -> Reservation {
+        let Client { gateway, head, .. } = &*self.client;
+        gateway.admission.keep_anyway(head, bytes)
+    }
+
+    /// Reserves the memory of a request that waits. It is never refused, because it may be the end of a transaction.
+    fn keep_waiting(&mut self, bytes: usize) -> Reservation {
+        if let Some(own) = self.own_memory.try_reserve(Holder::NODE, bytes) {
+            return own;
+        }
+        let shared = self.keep_shared(bytes);
+        let is_short = shared.is_err() || self.client.gateway.admission.should_shrink_buffers();
+        self.lacks_memory = is_short && bytes > TINY_BYTES_MAX;
+        shared.unwrap_or_else(|_| self.keep_anyway(bytes))
+    }
+
+    /// Reserves the memory of a cursor's entries.
+    fn keep_entries(&self, bytes: usize) -> Result<Reservation, Refusal> {
+        match self.hold(bytes)?.map_or_else(|| self.keep(bytes), Ok) {
+            Err(_) if self.cursors.len() <= SPARED_CURSORS => Ok(self.keep_anyway(bytes)),
+            kept => kept,
+        }
+    }
+
+    /// Runs the queued operations of a stream, up to one that needs the node.
+    fn run_queue(&mut self, key: Key) {
+        while let Some(stream) = self.streams.get_mut(&key)
+            && !stream.is_busy
+            && let Some((id, operation, _)) = stream.queue.pop_front()
+        {
+            let result = match operation {
+                Operation::Fetch(cursor, count) => stream.fetch(cursor, count),
+                Operation::CloseCursor(cursor) => {
+                    stream.cursors.remove(&cursor);
+                    Ok(plain("close_cursor"))
+                }
+                Operation::Run(work, then) => {
+                    stream.is_busy = true;
+                    let (client, mut baton) = (Arc::clone(&self.client), stream.baton.clone());
+                    return self.working.push(Box::pin(async move {
+                        let result = match work {
+                            Ok((work, _held)) => client.exchange(&mut baton, &work).await,
+                            Err(refused) => Err(refused),
+                        };
+                        Done {
+                            key,
+                            id,
+                            then,
+                            baton,
+                            result,
+                        }
+                    }));
+                }
+            };
+            self.answer(id, result);
+        }
+    }
+
+    fn finish(&mut self, done: Done) {
+        let mut stream = self.streams.remove(&done.key).expect("it is busy");
+        (stream.baton, stream.is_busy) = (done.baton, false);
+        match done.then {
+            Then::Answer => self.answer(done.id, done.result),
+            Then::OpenCursor(cursor) => {
+                let entries = done.result.and_then(|lines| {
+                    // The batch has run: this must not read as if it could be repeated.
+                    let text = "the batch ran, but this node has no room to keep its results";
+                    let held = self.keep_entries(lines.len());
+                    let held = held.map_err(|_| refusal("RESPONSE_TOO_LARGE", text))?;
+                    Ok((lines, held))
+                });
+                let opened = entries.as_ref().map(|_| plain("open_cursor"));
+                self.answer(done.id, opened.map_err(Refusal::clone));
+                stream.cursors.insert(cursor, entries);
+            }
+            // The client has given up the stream, whatever the node answered.
+            Then::CloseStream => {
+                self.answer(done.id, Ok(plain("close_stream")));
+                for (id, operation, _) in stream.queue {
+                    self.answer(id, operation.without_stream());
+                }
+                return;
+            }
+        }
+        if stream.queue.is_empty() {
+            stream.queue.shrink_to(1);
+        }
+        self.streams.insert(done.key, stream);
+        self.run_queue(done.key);
+    }
+
+    fn answer(&mut self, id: i32, result: Result<Bytes, Refusal>) {
+        self.waiting -= 1;
+        self.lacks_memory = false;
+        let mut out = Vec::with_capacity(result.as_ref().map_or(0, Bytes::len) + AROUND_BYTES);
+        out.extend_from_slice(br#"{"request_id":"#);
+        write(&mut out, &id);
+        match result {
+            Ok(response) => {
+                out.extend_from_slice(br#","type":"response_ok","response":"#);
+                out.extend_from_slice(&response);
+            }
+            Err(error) => {
+                out.extend_from_slice(br#","type":"response_error","error":"#);
+                write(&mut out, &error);
+            }
+        }
+        out.push(b'}');
+        let counted = self.client.gateway.admission.count_answer(out.len());
+        self.answers.push_back((out.into(), counted));
+    }
+}
+
+impl Stream {
+    fn new(memory: Reservation) -> Self {
+        Self {
+            baton: Baton::default(),
+            is_busy: false,
+            queue: VecDeque::new(),
+            cursors: BTreeMap::new(),
+            _memory: memory,
+        }
+    }
+
+    fn fetch(&mut self, cursor: i32, count: usize) -> Result<Bytes, Refusal> {
+        let entries = self
+            .cursors
+            .get_mut(&cursor)
+            .expect("opened by an earlier step");
+        let (left, _) = entries.as_mut().map_err(|refused| refused.clone())?;
+        let lines = left.split_inclusive(|byte| *byte == b'\n').take(count);
+        let taken = left.split_to(lines.map(<[u8]>::len).sum());
+        let done = left.is_empty();
+        let entries = String::from_utf8_lossy(taken.trim_ascii_end()).replace('\n', ",");
+        Ok(format!(r#"{{"type":"fetch_cursor","entries":[{entries}],"done":{done}}}"#).into())
+    }
+}
+
+impl Operation {
+    /// Returns its result if its stream failed to open, or is closed.
+    fn without_stream(self) -> Result<Bytes, Refusal> {
+        match self {
+            Self::Run(_, Then::CloseStream) => Ok(plain("close_stream")),
+            Self::CloseCursor(_) => Ok(plain("close_cursor")),
+            Self::Run(..) | Self::Fetch(..) => {
+                Err(refusal("STREAM_CLOSED", "the stream is not open"))
+            }
+        }
+    }
+}
+
+/// A response that has only its type.
+fn plain(name: &str) -> Bytes {
+    format!(r#"{{"type":"{name}"}}"#).into()
+}

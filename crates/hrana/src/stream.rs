@@ -1,0 +1,547 @@
+//! Runs the statements of one request of a stream.
+//!
+//! A statement outside a transaction is a request of its own to the node: a read may run here, and a write runs at the
+//! leader. Statements that belong together are submitted together ([`super::batch`], [`Stream::sequence`]).
+//!
+//! A node that does not lead writes nothing. So when one statement turns out to need the leader, nothing has happened
+//! yet, and the whole request is forwarded unchanged ([`Stop::Forward`]). Once something was written here, every later
+//! problem is reported as the failure of one statement, because the others must not run again.
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use md5::{Digest, Md5};
+use tidemark_gateway::access::Caller;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::sql_request::{has_shape, other_request};
+use tidemark_protocol::dump::EndCheck;
+use tidemark_protocol::interactive::Mode;
+use tidemark_protocol::node::{Answer, Executed, Rules};
+use tidemark_protocol::render::{AnswerLimit, RowShape};
+use tidemark_protocol::sql::only_reads;
+use tidemark_protocol::value::without_params;
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
+};
+use tidemark_router::outcome::await_outcome;
+
+use super::arguments::bind;
+use super::batch::{DONE, Outcome};
+use super::baton::{Open, StreamState};
+use super::classify::{Kind, only_statement, statements};
+use super::refusal::{of_statement, refusal};
+use super::remainder::statements_done;
+use super::results::{count_again, elements, without_rows};
+use super::savepoints::Step;
+use super::wire::{Refusal, Stmt, Text};
+use crate::api::HranaGateway;
+use crate::bookmark_cache::newer;
+
+/// The counters that follow the rows of a statement that costs nothing. Some clients need all of them.
+macro_rules! no_figures {
+    () => {
+        concat!(
+            r#""affected_row_count":0,"last_insert_rowid":null,"replication_index":null,"#,
+            r#""rows_read":0,"rows_written":0,"query_duration_ms":0}"#,
+        )
+    };
+}
+
+/// The result of a statement that has none, such as BEGIN.
+pub(super) const NOTHING: &str = concat!(r#"{"cols":[],"rows":[],"#, no_figures!());
+/// The answer to `PRAGMA journal_mode`, whatever it asks for.
+pub(super) const JOURNAL_MODE: &str = concat!(
+    r#"{"cols":[{"name":"journal_mode","decltype":null}],"rows":[[{"type":"text","value":"wal"}]],"#,
+    no_figures!(),
+);
+/// The description of a statement that the gateway handles itself.
+const COMMAND: &str = r#"{"params":[],"cols":[],"is_explain":false,"is_readonly":true}"#;
+const JOURNAL_MODE_DESCRIBED: &str = concat!(
+    r#"{"params":[],"cols":[{"name":"journal_mode","decltype":null}],"#,
+    r#""is_explain":false,"is_readonly":true}"#,
+);
+/// Bytes of results after which a request runs no more statements.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// Why a request ends before its last statement.
+pub(super) enum Stop {
+    /// Nothing happened, and the leader must run the whole request.
+    Forward(Why),
+    /// Nothing happened, and the whole request fails.
+    Failed(Failure),
+    /// The database has left after a write of this request, and [`super::remainder`] must finish it. These are the outcomes
+    /// so far of the current batch or text.
+    Moved(Vec<Outcome>),
+}
+
+impl Stop {
+    /// Notes which steps came before the one that stopped.
+    pub(super) fn after(self, done: &[Outcome]) -> Self {
+        match self {
+            Self::Moved(_) => Self::Moved(done.to_vec()),
+            Self::Forward(_) | Self::Failed(_) => self,
+        }
+    }
+}
+
+/// The results of statements that were submitted together.
+pub(super) type Ran = Result<Vec<Bytes>, Failed>;
+
+/// Statements that were rolled back together.
+pub(super) struct Failed {
+    pub(super) refusal: Refusal,
+    /// The index of the statement that failed. It is `None` if the commit failed.
+    pub(super) statement: Option<usize>,
+    /// They may have taken effect after all.
+    pub(super) is_unknown: bool,
+}
+
+pub(super) struct Ready {
+    pub(super) kind: Kind,
+    pub(super) statement: Statement,
+}
+
+/// A stream, while one of its requests runs.
+pub(super) struct Stream<'r> {
+    pub(super) gateway: &'r HranaGateway,
+    pub(super) caller: &'r Caller<'r>,
+    pub(super) headers: &'r HeaderMap,
+    pub(super) database: DatabaseId,
+    pub(super) options: RequestOptions,
+    pub(super) state: StreamState,
+    /// BEGIN was refused, and what follows in this request was meant for its transaction.
+    pub(super) not_begun: bool,
+    /// This request has taken a step in the open transaction, and its client has no baton for the next one yet.
+    pub(super) is_mid_step: bool,
+    /// The newest state that was read or written.
+    pub(super) seen: Option<Bookmark>,
+    pub(super) wrote: bool,
+    pub(super) delivered: Option<Delivered>,
+    /// The index of the current request in the pipeline, and of the current statement in its batch or text.
+    pub(super) place: (usize, usize),
+    bytes: usize,
+}
+
+impl<'r> Stream<'r> {
+    pub(super) fn new(
+        gateway: &'r HranaGateway,
+        caller: &'r Caller<'r>,
+        headers: &'r HeaderMap,
+        database: DatabaseId,
+        options: RequestOptions,
+        state: StreamState,
+        seen: Option<Bookmark>,
+    ) -> Self {
+        Self {
+            gateway,
+            caller,
+            headers,
+            database,
+            options,
+            state,
+            not_begun: false,
+            is_mid_step: false,
+            seen,
+            wrote: false,
+            delivered: None,
+            place: (0, 0),
+            bytes: 0,
+        }
+    }
+
+    /// Reads a statement without running it.
+    pub(super) fn ready(&self, stmt: &Stmt) -> Result<Ready, Refusal> {
+        let sql = self.sql(&stmt.text)?;
+        let one = only_statement(sql).map_err(not_one)?;
+        Ok(Ready {
+            kind: one.kind,
+            statement: Statement {
+                sql: sql.to_owned(),
+                params: bind(&one.parameters, stmt, one.is_explain)?,
+            },
+        })
+    }
+
+    pub(super) fn sql<'t>(&'t self, text: &'t Text) -> Result<&'t str, Refusal> {
+        match (&text.sql, text.sql_id) {
+            (Some(sql), None) => Ok(sql),
+            (None, Some(number)) => self.state.text(number),
+            _ => Err(refusal(
+                "SQL_NOT_GIVEN",
+                "a statement has either 'sql' or 'sql_id'",
+            )),
+        }
+    }
+
+    /// Runs a statement that is not part of a batch's program. `ready` is the result of [`Stream::ready`].
+    pub(super) async fn execute(
+        &mut self,
+        stmt: &Stmt,
+        ready: Result<Ready, Refusal>,
+    ) -> Result<Result<Bytes, Refusal>, Stop> {
+        let Ready { kind, statement } = match ready {
+            Ok(ready) => ready,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let done = self.perform(kind, statement).await?;
+        Ok(done.map(|result| wanted(stmt, result)))
+    }
+
+    async fn perform(
+        &mut self,
+        kind: Kind,
+        statement: Statement,
+    ) -> Result<Result<Bytes, Refusal>, Stop> {
+        let was_autocommit = self.is_autocommit();
+        let is_outermost = was_autocommit || !self.state.savepoints.is_empty();
+        let step = (kind == Kind::Savepoint && is_outermost).then(|| Step::read(&statement.sql));
+        let done = match step.flatten() {
+            Some(step) => Box::pin(self.savepoint(step, statement)).await?,
+            None => self.dispatch(kind, statement).await?,
+        };
+        if !was_autocommit && self.is_autocommit() {
+            self.state.end_transaction();
+        }
+        Ok(done)
+    }
+
+    /// Does what a statement of this kind asks for.
+    pub(super) async fn dispatch(
+        &mut self,
+        kind: Kind,
+        statement: Statement,
+    ) -> Result<Result<Bytes, Refusal>, Stop> {
+        let known = |result: &'static str| Bytes::from_static(result.as_bytes());
+        if let Some(refused) = self.interrupted(kind) {
+            return Ok(refused.map(known));
+        }
+        let is_open = self.state.open.is_some();
+        let rolled_back = std::mem::take(&mut self.state.rolled_back);
+        Ok(match kind {
+            Kind::Plain | Kind::Savepoint | Kind::Vacuum => {
+                let ran = self.run(vec![statement], RowShape::Typed).await?;
+                ran.map(|mut results| results.remove(0))
+                    .map_err(|failed| failed.refusal)
+            }
+            Kind::Begin(_) if is_open => Err(begun_before()),
+            Kind::Begin(mode) if !self.state.may_begin(mode) => {
+                let text = "SQLite error: attempt to write a readonly database";
+                Err(refusal("SQLITE_READONLY", text))
+            }
+            Kind::Begin(mode) => self.begin(mode).await?,
+            Kind::Commit if is_open => self.commit().await?,
+            Kind::Commit => Err(no_transaction("commit")),
+            Kind::Rollback if is_open => self.roll_back().await?,
+            Kind::Rollback if rolled_back => Ok(known(NOTHING)),
+            Kind::Rollback => Err(no_transaction("rollback")),
+            Kind::ForeignKeys(enforced) => {
+                // Within a transaction SQLite ignores it.
+                if !is_open {
+                    self.state.keyless = !enforced;
+                }
+                Ok(known(NOTHING))
+            }
+            Kind::JournalMode => Ok(known(JOURNAL_MODE)),
+        })
+    }
+
+    /// Whether no transaction is open, as far as the client knows.
+    pub(super) fn is_autocommit(&self) -> bool {
+        self.state.open.is_none() && !self.state.undone
+    }
+
+    /// Whether the next statement was meant for a transaction that no longer exists.
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.not_begun || self.state.undone
+    }
+
+    /// Returns the result of a statement that was meant for a transaction which no longer exists.
+    fn interrupted(&mut self, kind: Kind) -> Option<Result<&'static str, Refusal>> {
+        let text = if self.not_begun {
+            "the transaction did not begin"
+        } else if self.state.undone {
+            "the transaction was undone, as an earlier answer said; it ends with ROLLBACK"
+        } else {
+            return None;
+        };
+        if matches!(kind, Kind::Commit | Kind::Rollback) {
+            self.not_begun = false;
+            self.state.undone = false;
+        }
+        Some(if kind == Kind::Rollback {
+            Ok(NOTHING)
+        } else {
+            Err(refusal("TRANSACTION_CLOSED", text))
+        })
+    }
+
+    /// Runs a text of statements: all of them or none, unless it begins or ends a transaction that stays open.
+    pub(super) async fn sequence(&mut self, text: &Text) -> Result<Result<(), Refusal>, Stop> {
+        let sql = match self.sql(text) {
+            Ok(sql) => sql.to_owned(),
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        if let Err(cut) = EndCheck::text(&sql) {
+            return Ok(Err(refusal("SQL_PARSE_ERROR", cut.to_string())));
+        }
+        if self.state.open.is_some() || self.is_interrupted() || statements_done(self).is_some() {
+            return self.one_by_one(&sql).await;
+        }
+        let mut open = false;
+        let mut has_work = false;
+        let mut keyless = self.state.keyless;
+        for one in statements(&sql) {
+            match one.kind {
+                Kind::Plain => has_work = true,
+                Kind::Begin(_) if open => return Ok(Err(begun_before())),
+                Kind::Begin(Mode::Read) => return self.one_by_one(&sql).await,
+                Kind::Begin(_) => open = true,
+                Kind::Commit if !open => return Ok(Err(no_transaction("commit"))),
+                Kind::Commit => open = false,
+                Kind::Rollback if !open => return Ok(Err(no_transaction("rollback"))),
+                Kind::Rollback | Kind::Savepoint | Kind::Vacuum => {
+                    return self.one_by_one(&sql).await;
+                }
+                Kind::ForeignKeys(enforced) if !open => keyless = !enforced,
+                // In a file of SQL they do nothing.
+                Kind::ForeignKeys(_) | Kind::JournalMode => {}
+            }
+        }
+        if open {
+            return self.one_by_one(&sql).await;
+        }
+        if has_work {
+            let statement = without_params(sql);
+            let ran = self.submit(vec![statement], RowShape::Typed, Rules::Script);
+            if let Err(failed) = ran.await? {
+                return Ok(Err(failed.refusal));
+            }
+        }
+        self.state.keyless = keyless;
+        Ok(Ok(()))
+    }
+
+    /// Runs the statements of a text, up to the first that fails.
+    async fn one_by_one(&mut self, sql: &str) -> Result<Result<(), Refusal>, Stop> {
+        let first = statements_done(self).unwrap_or(0);
+        for (step, one) in statements(sql).enumerate().skip(first) {
+            // Each write needs an id of its own, or the node takes it for a retry of the one before.
+            self.place.1 = step;
+            let statement = without_params(&sql[one.start..one.end]);
+            let done = self.perform(one.kind, statement).await;
+            if let Err(refused) = done.map_err(|stop| stop.after(&vec![DONE; step]))? {
+                return Ok(Err(refused));
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    /// Describes a statement's parameters and columns.
+    pub(super) async fn describe(&mut self, text: &Text) -> Result<Result<Bytes, Refusal>, Stop> {
+        let sql = match self.sql(text) {
+            Ok(sql) => sql,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let known = match only_statement(sql) {
+            Ok(one) => one.kind,
+            Err(count) => return Ok(Err(not_one(count))),
+        };
+        if known == Kind::JournalMode {
+            return Ok(Ok(Bytes::from_static(JOURNAL_MODE_DESCRIBED.as_bytes())));
+        }
+        if !matches!(known, Kind::Plain | Kind::Vacuum) {
+            return Ok(Ok(Bytes::from_static(COMMAND.as_bytes())));
+        }
+        // Python's client describes each statement first. If the description of a write began the snapshot of a deferred
+        // transaction, that write would fail beside any other writer. So the leader describes it outside the transaction.
+        let unused = self.state.unused.as_ref();
+        let is_first_write = unused.is_some_and(|it| it.mode == Mode::Deferred) && !only_reads(sql);
+        let statement = without_params(sql);
+        let set_aside = self.state.open.take_if(|_| is_first_write).map(|open| {
+            let read = std::mem::replace(&mut self.options.read, ReadContract::Primary);
+            (open, read, self.state.connection())
+        });
+        let described = self.run(vec![statement], RowShape::Descriptions).await;
+        if let Some((open, read, connection)) = set_aside {
+            (self.state.open, self.options.read) = (Some(open), read);
+            self.state.keep(&connection);
+        }
+        Ok(match described? {
+            Ok(mut described) => Ok(described.remove(0)),
+            Err(failed) => Err(failed.refusal),
+        })
+    }
+
+    /// Runs statements as one transaction and returns a result for each.
+    pub(super) async fn run(
+        &mut self,
+        statements: Vec<Statement>,
+        shape: RowShape,
+    ) -> Result<Ran, Stop> {
+        self.submit(statements, shape, Rules::Request).await
+    }
+
+    async fn submit(
+        &mut self,
+        statements: Vec<Statement>,
+        shape: RowShape,
+        rules: Rules,
+    ) -> Result<Ran, Stop> {
+        if self.bytes > ANSWER_BYTES_MAX {
+            let max = ANSWER_BYTES_MAX;
+            let failure = Failure::from(AnswerLimit::Bytes { max });
+            return Ok(Err(self.failed(&failure)));
+        }
+        if self.state.open.is_some() {
+            return self.run_in_transaction(statements, shape).await;
+        }
+        let count = statements.len();
+        let gateway = self.gateway;
+        let query = gateway.statistics.identify(&statements);
+        let (caller, id) = (self.caller, self.statement_id());
+        let mut execute = match caller.statements(self.database, statements, id, &self.options) {
+            Ok(execute) => execute,
+            Err(failure) if self.wrote => return Ok(Err(self.failed(&failure))),
+            Err(failure) => return Err(Stop::Failed(failure)),
+        };
+        (execute.shape, execute.rules) = (shape.into(), rules);
+        execute.connection = Some(self.state.connection());
+        match await_outcome(execute.call.limit, caller.execute(execute)).await {
+            Ok(Executed::Answer(answer)) => {
+                gateway.count_query(self.database, &query, &answer);
+                self.note(&answer);
+                let is_script = rules == Rules::Script;
+                if answer.repeated && !is_script && !has_shape(&answer.results, shape) {
+                    return Ok(Err(self.failed(&other_request())));
+                }
+                if answer.repeated {
+                    count_again(&mut self.state.counters, &answer.results);
+                }
+                if is_script {
+                    return Ok(Ok(Vec::new()));
+                }
+                let mut results = elements(&answer.results, count);
+                if results.is_empty() {
+                    // An earlier try took effect, and its answer was too long to keep.
+                    results = vec![Bytes::from_static(NOTHING.as_bytes()); count];
+                }
+                Ok(Ok(results))
+            }
+            Ok(Executed::Forward(why)) if !self.wrote => Err(Stop::Forward(why)),
+            Ok(Executed::Forward(_)) => {
+                let text = "this node leads no more: the statement did not run";
+                let failure = Failure::unavailable(text);
+                Ok(Err(self.failed(&failure)))
+            }
+            // A baton cannot tell the new owner of a refused BEGIN.
+            Err(failure) if self.wrote && !self.not_begun && self.has_left(&failure) => {
+                Err(Stop::Moved(Vec::new()))
+            }
+            Err(failure) if self.wrote || is_of_a_statement(failure.kind) => {
+                // The statements may have taken effect, so the request must not run again.
+                self.wrote |= failure.kind == FailureKind::Unknown;
+                Ok(Err(self.failed(&failure)))
+            }
+            Err(failure) => Err(Stop::Failed(failure)),
+        }
+    }
+
+    /// Whether a failure may mean that another cell has the database now.
+    pub(super) fn has_left(&self, failure: &Failure) -> bool {
+        failure.kind == FailureKind::NoDatabase && self.gateway.directory.has_cells()
+    }
+
+    /// Derives the id of the current statement from the client's request id and its place in the request. So a retry
+    /// counts each part once, even if other steps run than at the first try.
+    pub(super) fn statement_id(&self) -> Option<RequestId> {
+        let request = self.options.request?;
+        let (at, step) = self.place;
+        if (at, step) == (0, 0) {
+            return Some(request);
+        }
+        let mut named = Md5::new();
+        named.update(request.to_bytes());
+        named.update((at as u64).to_be_bytes());
+        named.update((step as u64).to_be_bytes());
+        let named = uuid::Builder::from_md5_bytes(named.finalize().into());
+        Some(RequestId::new(named.into_uuid()))
+    }
+
+    /// Records a committed answer. Later statements see at least its state.
+    pub(super) fn note(&mut self, answer: &Answer) {
+        self.note_read(answer);
+        self.wrote |= answer.tally.wrote || answer.repeated;
+    }
+
+    /// Like [`Self::note`], for an answer within a transaction, which has committed nothing.
+    pub(super) fn note_read(&mut self, answer: &Answer) {
+        let bookmark = answer.bookmark;
+        let newest = self.seen.map_or(bookmark, |seen| newer(seen, bookmark));
+        self.seen = Some(newest);
+        self.options.read = ReadContract::Bookmark(newest);
+        self.bytes += answer.results.len();
+        self.delivered = Some(answer.delivered);
+        if let Some(state) = &answer.connection {
+            self.state.keep(state);
+        }
+    }
+
+    /// Records a failure. The statements may still have changed the state of the connection.
+    pub(super) fn failed(&mut self, failure: &Failure) -> Failed {
+        if let Some(state) = &failure.connection {
+            self.state.keep(state);
+        }
+        Failed {
+            refusal: of_statement(failure),
+            statement: failure.text,
+            is_unknown: failure.kind == FailureKind::Unknown,
+        }
+    }
+}
+
+impl Drop for Stream<'_> {
+    /// A client that left before its answer cannot continue its transaction.
+    fn drop(&mut self) {
+        if let Some(Open(transaction, _)) = self.state.open
+            && self.is_mid_step
+        {
+            self.caller.abandon(self.database, transaction);
+        }
+    }
+}
+
+/// Refuses a text that has `count` statements where one is expected.
+fn not_one(count: usize) -> Refusal {
+    if count == 0 {
+        return refusal("SQL_NO_STATEMENT", "the text has no statement");
+    }
+    let text = format!("the text has {count} statements, one is expected");
+    refusal("SQL_MANY_STATEMENTS", text)
+}
+
+/// Drops the rows of a result unless its statement wants them.
+pub(super) fn wanted(stmt: &Stmt, result: Bytes) -> Bytes {
+    match stmt.want_rows {
+        Some(false) => without_rows(&result),
+        _ => result,
+    }
+}
+
+/// Whether a failure concerns the statements, rather than the node or the database.
+fn is_of_a_statement(kind: FailureKind) -> bool {
+    matches!(
+        kind,
+        FailureKind::Sql | FailureKind::TooLarge | FailureKind::Deadline
+    )
+}
+
+/// The message is SQLite's own.
+fn begun_before() -> Refusal {
+    let text = "SQLite error: cannot start a transaction within a transaction";
+    refusal("SQLITE_UNKNOWN", text)
+}
+
+/// The message is SQLite's own.
+pub(super) fn no_transaction(verb: &str) -> Refusal {
+    let text = format!("SQLite error: cannot {verb} - no transaction is active");
+    refusal("SQLITE_UNKNOWN", text)
+}

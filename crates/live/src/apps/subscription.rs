@@ -1,0 +1,231 @@
+//! Turns the names that a user watches into the queries that the node runs.
+//!
+//! When a migration changes a definition, its precondition ends the node's watch. This wrapper then looks the name up and watches
+//! again, with the ETag that the client has. It asks the node for no state meanwhile, and the node holds its states until that
+//! watch is answered. So the client notices nothing but new rows, and no state vouches for the answer of an outdated definition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::http::HeaderMap;
+use serde_json::value::RawValue;
+use tidemark_apps::User;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_protocol::live::{Precondition, Subscription, Update, Watch, WatchMessage};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, ReadContract, Value, Why, failure_texts};
+
+use super::definitions::{self, Known, LookedUp, TRIES_MAX};
+use crate::api::LiveGateway;
+
+/// A subscription whose watches have a name in place of SQL, and the JSON of their arguments as the only parameter.
+#[derive(derive_more::Debug)]
+#[debug("NamedQueries({inner:?})")]
+pub(crate) struct NamedQueries {
+    gateway: Arc<LiveGateway>,
+    /// Renewed tokens have the same claims and the same account.
+    user: Arc<User>,
+    database: DatabaseId,
+    inner: Box<dyn Subscription>,
+    watches: BTreeMap<u64, Box<Named>>,
+    /// The watches whose names must be looked up.
+    unknown: BTreeSet<u64>,
+    /// The newest bookmark that the client has asked for.
+    floor: Option<Bookmark>,
+    /// What the user's account counts for the answers of this socket.
+    held_bytes: usize,
+}
+
+struct Named {
+    /// Its `etag` follows the answers.
+    watch: Watch,
+    /// How often it was outdated since its last answer.
+    tries: usize,
+}
+
+/// Returns the message by which nodes and [`NamedQueries`] know the watch of a name.
+pub(crate) fn message(id: u64, name: String, arguments: Option<&RawValue>) -> WatchMessage {
+    let params = vec![arguments.map_or("", RawValue::get).into()];
+    WatchMessage {
+        id,
+        sql: name,
+        params,
+        ..WatchMessage::default()
+    }
+}
+
+/// Returns about the processor time that it takes to copy, encrypt and send an answer.
+pub(crate) fn time_to_send(bytes: usize) -> Duration {
+    Duration::from_nanos(2 * bytes as u64)
+}
+
+impl NamedQueries {
+    pub(crate) fn new(
+        gateway: &Arc<LiveGateway>,
+        user: &Arc<User>,
+        database: DatabaseId,
+        inner: Box<dyn Subscription>,
+    ) -> Box<Self> {
+        Box::new(Self {
+            gateway: Arc::clone(gateway),
+            user: Arc::clone(user),
+            database,
+            inner,
+            watches: BTreeMap::new(),
+            unknown: BTreeSet::new(),
+            floor: None,
+            held_bytes: 0,
+        })
+    }
+
+    /// Gives the node a watch under this definition. Its first answer is at `after` or later.
+    fn begin(&mut self, id: u64, known: &Known, after: Option<Bookmark>) -> Result<(), Failure> {
+        let named = &self.watches[&id].watch;
+        let [Value::Text(arguments)] = &named.statement.params[..] else {
+            return Err(Failure::bad_request(
+                "A watch needs a name and its arguments",
+            ));
+        };
+        self.inner.watch(Watch {
+            statement: known
+                .definition
+                .bind_read(arguments.as_bytes(), &self.user.claims)?,
+            precondition: Some(Arc::clone(&known.precondition)),
+            payer: Some(self.user.account.clone()),
+            after,
+            every: known.definition.every,
+            // Rounds limit a run's processor time. By the clock, a short stall of the node would end the watch.
+            run_max: match known.definition.every {
+                Some(_) => Some(definitions::sql_time(&self.gateway, &self.user)),
+                None => named.run_max,
+            },
+            ..*named
+        })
+    }
+
+    /// Looks up the name of a watch, and begins it. Returns why another node must do that, if one must. It is cancel-safe.
+    async fn look_up(&mut self, id: u64) -> Result<Option<Why>, Failure> {
+        let named = &self.watches[&id].watch;
+        let mut options = RequestOptions::read(&HeaderMap::new())?;
+        options.read = newer(named.after, self.floor)
+            .map_or(ReadContract::FirstUnconstrained, ReadContract::Bookmark);
+        let name = &named.statement.sql;
+        match definitions::look_up(&self.gateway, &self.user, self.database, name, &options).await?
+        {
+            LookedUp::Found(known, bookmark) => {
+                self.begin(id, &known, Some(bookmark)).map(|()| None)
+            }
+            LookedUp::Missing(refusal) => Err(refusal),
+            LookedUp::Forward(why) => Ok(Some(why)),
+        }
+    }
+
+    fn refuse(&mut self, id: u64, failure: Failure) -> Update {
+        self.unwatch(id);
+        let failure = match failure_texts::why_needs_interval(&failure) {
+            Some(why) => Failure::bad_request(format!(
+                "{why}; its definition needs an interval, such as `-- every: 5s`"
+            )),
+            None => failure,
+        };
+        Update::Refused { id, failure }
+    }
+}
+
+#[async_trait]
+impl Subscription for NamedQueries {
+    fn watch(&mut self, watch: Watch) -> Result<(), Failure> {
+        let (id, after) = (watch.id, watch.after);
+        self.unwatch(id);
+        let guess = self
+            .gateway
+            .apps
+            .definitions
+            .guess(&self.user, &watch.statement.sql);
+        self.watches.insert(id, Box::new(Named { watch, tries: 0 }));
+        if guess.is_none_or(|known| self.begin(id, &known, after).is_err()) {
+            self.unknown.insert(id);
+        }
+        Ok(())
+    }
+
+    fn unwatch(&mut self, id: u64) {
+        self.watches.remove(&id);
+        self.unknown.remove(&id);
+        self.inner.unwatch(id);
+    }
+
+    fn reach(&mut self, bookmark: Bookmark) -> Result<(), Failure> {
+        self.inner.reach(bookmark)?;
+        self.floor = newer(self.floor, Some(bookmark));
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Update {
+        loop {
+            // The end of the socket ends the runs that cost so much.
+            if let Err(failure) = self.user.account.check_time() {
+                return Update::Failed(failure);
+            }
+            if let Some(&id) = self.unknown.first() {
+                match Box::pin(self.look_up(id)).await {
+                    Ok(None) => _ = self.unknown.remove(&id),
+                    Ok(Some(why)) => return Update::Forward(why),
+                    Err(failure) => return self.refuse(id, failure),
+                }
+                continue;
+            }
+            let update = tokio::select! {
+                biased;
+                update = self.inner.next() => update,
+                failure = self.user.account.time_spent() => Update::Failed(failure),
+            };
+            match update {
+                Update::Refused { id, failure } if Precondition::is_unmet(&failure) => {
+                    let named = self
+                        .watches
+                        .get_mut(&id)
+                        .expect("the node has only these watches");
+                    named.tries += 1;
+                    if named.tries >= TRIES_MAX {
+                        return self.refuse(id, definitions::keeps_changing());
+                    }
+                    self.unknown.insert(id);
+                }
+                Update::Refused { id, failure } => return self.refuse(id, failure),
+                Update::State(state) => {
+                    if let Err(failure) = self.user.account.hold(self.held_bytes, state.held_bytes)
+                    {
+                        return Update::Failed(failure);
+                    }
+                    self.held_bytes = state.held_bytes;
+                    for (id, etag) in &state.etags {
+                        if let Some(named) = self.watches.get_mut(id) {
+                            (named.watch.etag, named.tries) = (Some(*etag), 0);
+                        }
+                    }
+                    self.user.account.charge(time_to_send(state.json.len()));
+                    return Update::State(state);
+                }
+                update @ (Update::Stale(_)
+                | Update::RowsRead(_)
+                | Update::Forward(_)
+                | Update::Failed(_)) => return update,
+            }
+        }
+    }
+}
+
+impl Drop for NamedQueries {
+    fn drop(&mut self) {
+        let _ = self.user.account.hold(self.held_bytes, 0);
+    }
+}
+
+fn newer(one: Option<Bookmark>, other: Option<Bookmark>) -> Option<Bookmark> {
+    match (one, other) {
+        (Some(one), Some(other)) if other.claimed().reached(&one.claimed()) => Some(other),
+        _ => one.or(other),
+    }
+}

@@ -1,0 +1,270 @@
+//! The route `changes`, and a stream of changes that outlives its sources.
+//!
+//! The stream keeps the cursor of the last message that it has passed on, and every new source begins there. All nodes derive
+//! the same changes, so the consumer sees no gap and no double.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::response::Response;
+use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tidemark_gateway::access::Credential;
+use tidemark_gateway::http::paths::{NamePath, check_database, parse_query, variables};
+use tidemark_gateway::http::sockets::SUBSCRIBER_BYTES;
+use tidemark_gateway::metrics::Route;
+use tidemark_protocol::changes::{ChangeStream, ChangesRequest, Format, Item, Opened, Since};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::message::{Message, Messages};
+use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
+use super::search::{Found, Open, Search, handed_back};
+use super::tokens::{Registration, Throttle};
+use crate::api::{LiveGateway, Shared};
+
+/// A relayed stream pauses this long at most, to see whether this node can take it over.
+const RETURN_WAIT: Duration = Duration::from_millis(500);
+
+pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let credential = gateway.credential(&head);
+    let caller = &gateway.caller_of(Route::Changes, &credential);
+    let work = async {
+        let name = variables(path)?;
+        check_database(&name)?;
+        let (request, unwraps) = parameters(&head)?;
+        let permit = gateway.sockets.take(SUBSCRIBER_BYTES)?;
+        let mut consumer = Consumer::new(&gateway, name, request, credential.clone())?;
+        match consumer
+            .search
+            .first(caller, &consumer.wanted, &credential, &head)
+            .await?
+        {
+            Ok(source) => consumer.source = Some(source),
+            Err(pointer) => return Ok(pointer),
+        }
+        let (uuid, is_for_node) = (consumer.search.uuid, consumer.search.is_for_node);
+        let framing = match is_for_node {
+            true => Framing::Sealed,
+            false => Framing::accepted(&head.headers).unwrap_or(Framing::Lines),
+        };
+        let response = streaming(
+            gateway.backlog.clone(),
+            consumer.into_messages(),
+            framing,
+            unwraps && !is_for_node,
+        );
+        Ok(stay_open(response, permit, uuid))
+    };
+    let mut response = gateway.answer_as(refusal, caller, &head, work).await;
+    invite_retry(&head.headers, &mut response);
+    response
+}
+
+/// Returns what the request asks for, and whether it wants Debezium's rows without the messages around them.
+pub(super) fn parameters(head: &Parts) -> Result<(ChangesRequest, bool), Failure> {
+    #[derive(Deserialize)]
+    struct Layout {
+        unwrap: Option<bool>,
+    }
+
+    let query = head.uri.query().unwrap_or_default();
+    let mut request: ChangesRequest = parse_query(query)?;
+    let layout: Layout = parse_query(query)?;
+    if let Some(cursor) = last_event_id(&head.headers)? {
+        request.since = cursor.into();
+    }
+    let unwraps = request.format == Format::Debezium && layout.unwrap != Some(false);
+    Ok((request, unwraps))
+}
+
+#[derive(Clone)]
+struct Wanted {
+    /// Its `since` follows the messages.
+    request: ChangesRequest,
+    /// Where this node has said that it can take over.
+    returns_at: Arc<Mutex<Option<Bookmark>>>,
+}
+
+impl Open for Wanted {
+    type Local = Box<dyn ChangeStream>;
+    const ROUTE: Route = Route::Changes;
+    const UPGRADES: bool = false;
+
+    async fn open(
+        &self,
+        gateway: &LiveGateway,
+        database: DatabaseId,
+    ) -> Result<Option<Self::Local>, Failure> {
+        let Some(changes) = &gateway.changes else {
+            return Ok(None);
+        };
+        Ok(match changes.open(database, self.request.clone()).await? {
+            Opened::Stream(stream) => Some(stream),
+            Opened::Forward(forward) => {
+                *self.returns_at.lock() = forward.until;
+                None
+            }
+        })
+    }
+
+    fn path(&self) -> String {
+        let query =
+            serde_urlencoded::to_string(&self.request).expect("all fields are plain values");
+        format!("changes?{query}")
+    }
+}
+
+/// One stream of changes, over HTTP or in a socket.
+pub(super) struct Consumer {
+    wanted: Wanted,
+    source: Option<Found<Box<dyn ChangeStream>>>,
+    search: Search<Wanted>,
+    registration: Registration,
+    alarm: Arc<Notify>,
+    throttle: Throttle,
+}
+
+impl Consumer {
+    /// The token's right to the database is checked with each search for a source.
+    pub(super) fn new(
+        gateway: &Arc<LiveGateway>,
+        database: String,
+        request: ChangesRequest,
+        credential: Credential,
+    ) -> Result<Box<Self>, Failure> {
+        gateway.guard.check_changes(&credential)?;
+        request.validate()?;
+        let (alarm, returns_at) = Default::default();
+        Ok(Box::new(Self {
+            wanted: Wanted {
+                request,
+                returns_at,
+            },
+            source: None,
+            registration: Registration::new(gateway, credential, &database, &alarm)?,
+            search: Search::new(gateway, database),
+            alarm,
+            throttle: Throttle::default(),
+        }))
+    }
+
+    pub(super) fn into_messages(self: Box<Self>) -> Messages {
+        let step = |mut consumer: Box<Self>| async {
+            let message = consumer.next().await.unwrap_or_else(Message::from);
+            Some((message, consumer))
+        };
+        stream::unfold(self, step).boxed()
+    }
+
+    async fn next(&mut self) -> Result<Message, Failure> {
+        let alarm = Arc::clone(&self.alarm);
+        loop {
+            self.registration.check()?;
+            let message = tokio::select! {
+                biased;
+                () = alarm.notified() => None,
+                message = self.step() => message?,
+            };
+            let Some(message) = message else { continue };
+            if let Message::Data { cursor, .. } = message {
+                self.wanted.request.since = cursor.into();
+                self.search.note_message();
+            }
+            return Ok(message);
+        }
+    }
+
+    /// Waits for one event of the source, or of the search for one.
+    async fn step(&mut self) -> Result<Option<Message>, Failure> {
+        self.throttle.wait().await?;
+        if let Some(database) = self.may_return()
+            && let Ok(Some(message)) =
+                Box::pin(timeout(RETURN_WAIT, self.take_over(database))).await
+        {
+            return Ok(Some(message));
+        }
+        let received = match &mut self.source {
+            Some(Found::Here(stream)) => stream
+                .next()
+                .await
+                .and_then(|item| self.message_of(item))
+                .map(Some),
+            Some(Found::There(relay)) => relay.next().await,
+            None => {
+                let wanted = || (self.wanted.clone(), self.registration.credential());
+                match self
+                    .search
+                    .next(wanted)
+                    .await
+                    .map_err(|it| self.search.explain(it))?
+                {
+                    Ok(source) => self.source = Some(source),
+                    Err(reason) => return Ok(Some(Message::Stale(reason))),
+                }
+                Ok(None)
+            }
+        };
+        received.or_else(|failure| {
+            let was_here = matches!(self.source.take(), Some(Found::Here(_)));
+            self.search.lose(failure, was_here).map(|()| None)
+        })
+    }
+
+    fn message_of(&mut self, item: Item) -> Result<Message, Failure> {
+        match item {
+            Item::Changes { cursor, rows, json } => {
+                self.throttle
+                    .count(&self.search.gateway, &self.registration, rows);
+                self.search.count_usage(rows, json.len());
+                let etags = Vec::new();
+                Ok(Message::Data {
+                    json,
+                    cursor,
+                    etags,
+                })
+            }
+            Item::Stale(reason) => Ok(Message::Stale(reason)),
+            Item::End(cursor) => Ok(Message::End(cursor)),
+            Item::Forward(forward) => {
+                *self.wanted.returns_at.lock() = forward.until;
+                Err(handed_back())
+            }
+        }
+    }
+
+    /// Returns the database if the stream is relayed, stands between two transactions, and should try this node now.
+    fn may_return(&mut self) -> Option<DatabaseId> {
+        let request = &self.wanted.request;
+        let (Some(Found::There(_)), Since::Cursor(cursor)) = (&self.source, request.since) else {
+            return None;
+        };
+        if cursor.inside.is_some() || request.net {
+            return None;
+        }
+        let reached = self
+            .wanted
+            .returns_at
+            .lock()
+            .take_if(|at| cursor.has_reached(at));
+        self.search.may_return(reached.is_some())
+    }
+
+    /// Replaces the relay, but only once this node has delivered. Until then, nothing has changed.
+    async fn take_over(&mut self, database: DatabaseId) -> Option<Message> {
+        let mut stream = self
+            .wanted
+            .open(&self.search.gateway, database)
+            .await
+            .ok()??;
+        let first = self.message_of(stream.next().await.ok()?).ok();
+        let first = first.filter(|it| matches!(it, Message::Data { .. }))?;
+        self.source = Some(Found::Here(stream));
+        Some(first)
+    }
+}

@@ -1,0 +1,319 @@
+//! Reads by GET, which caches may keep.
+//!
+//! The node's watched queries have the answer and its ETag. This module checks the token, routes the request like any
+//! other read, and tells caches what they may do ([`cache_control`]).
+//!
+//! Trap: a shared cache knows only the URL. So an answer is public only if the URL alone has selected it and has allowed it.
+//! Otherwise one client could choose by a header what all others get.
+//!
+//! The ETag is weak: it names the rows, however they are compressed.
+
+mod cache_control;
+mod parameters;
+
+use std::borrow::Cow;
+use std::io::Write as _;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::header::{CACHE_CONTROL, ETAG, IF_NONE_MATCH, VARY};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
+use axum::response::Response;
+use tidemark_gateway::access::{Caller, Credential};
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::http::paths::{self, NamePath};
+use tidemark_gateway::http::{cors, envelope, header};
+use tidemark_gateway::metrics::Route;
+use tidemark_gateway::usage;
+use tidemark_protocol::d1::invalid_property;
+use tidemark_protocol::live::{Body, ETag, Read, ReadAnswer, ReadOutcome};
+use tidemark_protocol::sql::only_reads;
+use tidemark_protocol::{
+    DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, RequestId, headers,
+};
+use tidemark_router::forwarder::Outgoing;
+use tidemark_router::trace;
+use tidemark_router::{Attempt, Routable};
+
+pub(crate) use self::cache_control::CacheControl;
+use self::cache_control::Lifetime;
+pub(crate) use self::parameters::contract;
+use self::parameters::{Parameters, Query};
+use super::tokens::check_restrictions;
+use crate::api::{LiveGateway, Shared};
+
+/// Carries `Cache-Control` between nodes. Any client can ask as a node does, and no cache must keep what it then gets: the
+/// answer may be compressed in a way that only nodes undo.
+const NODE_CACHE_CONTROL: HeaderName = HeaderName::from_static("tidemark-cache-control");
+/// How long a client should wait if this node cannot serve it at all.
+const RETRY_WAIT: Duration = Duration::from_secs(1);
+
+pub(crate) async fn query(gateway: Shared, path: NamePath, request: Request) -> Response {
+    run(&gateway, paths::variables(path), request.into_parts().0).await
+}
+
+/// Returns the database in the path of [`query`], unless it has percent-encoding.
+pub(crate) fn match_path(method: &Method, path: &str) -> Option<String> {
+    let path = path.strip_prefix("/tidemark/v1/databases/")?;
+    let database = path.strip_suffix("/query")?;
+    let is_plain = !database.is_empty() && !database.contains(['/', '%']);
+    (method == Method::GET && is_plain).then(|| database.to_owned())
+}
+
+pub(crate) async fn run(
+    gateway: &LiveGateway,
+    database: Result<String, Failure>,
+    head: Parts,
+) -> Response {
+    let parameters = Parameters::of(&head.uri);
+    let credential = gateway.credential_with(&head, parameters.token.as_deref());
+    let has_token_in_url = parameters.token.is_some() && credential.query().is_some();
+    let mut query = parameters.parse(&head, gateway.admission.limits());
+    let credential = match &mut query {
+        Ok(query) => credential.for_query(&mut query.statement),
+        // The request gets no further than to hear of its mistake.
+        Err(_) => credential.for_its_database(),
+    };
+    let caller = &gateway
+        .caller_of(Route::CachedQuery, &credential)
+        .entered_at(gateway.entry_region(&head));
+    let work = async {
+        let (database, query) = (database?, query?);
+        paths::check_database(&database)?;
+        let mut get = Get {
+            gateway,
+            caller,
+            head: &head,
+            database: &database,
+            credential: &credential,
+            query: &query,
+        };
+        match query.unless {
+            Some(_) => Box::pin(get.poll()).await,
+            None => {
+                gateway
+                    .route(caller, Some(&database))
+                    .run(&mut get, &query.options)
+                    .await
+            }
+        }
+    };
+    let mut response = gateway.answer(caller, &head, work).await;
+    if !matches!(response.status(), StatusCode::OK | StatusCode::NOT_MODIFIED) {
+        response
+            .headers_mut()
+            .insert(CACHE_CONTROL, CacheControl::NoStore.header());
+    }
+    if has_token_in_url {
+        if head.headers.contains_key(headers::GUARD) {
+            let headers = response.headers_mut();
+            let for_client = headers.insert(CACHE_CONTROL, CacheControl::NoStore.header());
+            headers.extend(for_client.map(|it| (NODE_CACHE_CONTROL, it)));
+        }
+        cors::allow_any(&mut response);
+    }
+    response
+}
+
+/// One read by GET.
+struct Get<'r> {
+    gateway: &'r LiveGateway,
+    caller: &'r Caller<'r>,
+    head: &'r Parts,
+    database: &'r str,
+    credential: &'r Credential,
+    query: &'r Query,
+}
+
+impl Routable for Get<'_> {
+    type Output = Response;
+
+    async fn run_here(&mut self, options: &RequestOptions) -> Result<Attempt<Response>, Failure> {
+        let (gateway, caller) = (self.gateway, self.caller);
+        let database = match caller.resolve(self.database, options) {
+            Some(DatabaseId::CATALOGUE) => return Err(paths::no_database(self.database)),
+            Some(database) => database,
+            None => return Ok(Attempt::UnknownDatabase),
+        };
+        trace::database(database);
+        caller.check_freshness(options.freshness)?;
+        caller.check_rate(database)?;
+        let queries = gateway.queries.as_ref();
+        let queries =
+            queries.ok_or_else(|| unavailable("this node does not answer queries by GET"))?;
+        let read = Read {
+            database,
+            statement: self.query.statement.clone(),
+            precondition: None,
+            form: options.form,
+            read: options.read,
+            freshness: options.freshness,
+            on_miss: options.on_miss,
+            unless: self.query.unless,
+            deadline: options.remaining()?,
+            run_max: gateway.admission.limits().sql_time_max,
+        };
+        match queries.read(read).await? {
+            ReadOutcome::Answer(answer) => {
+                caller.count_rows(database, answer.tally.rows_read);
+                caller.count_usage(
+                    database,
+                    &usage::of_answer(&answer.tally, answer.body.json.len()),
+                );
+                Ok(Attempt::Done(self.respond(database, answer)))
+            }
+            ReadOutcome::Forward(why) => Ok(Attempt::Forward(why)),
+            ReadOutcome::Past => Box::pin(self.read_past(database, options)).await,
+        }
+    }
+
+    fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
+        Outgoing::read(Cow::Borrowed(self.head), id)
+    }
+
+    fn forwarded(&self, mut response: Response) -> Response {
+        if let Some(control) = response.headers_mut().remove(NODE_CACHE_CONTROL) {
+            response.headers_mut().insert(CACHE_CONTROL, control);
+        }
+        response
+    }
+
+    fn needs_id(&self) -> bool {
+        false
+    }
+
+    fn suits_a_copy(&self, options: &RequestOptions) -> bool {
+        suits_a_copy(options)
+    }
+}
+
+impl Get<'_> {
+    /// Runs a long poll. The token may be revoked while it waits, and the node may stop.
+    async fn poll(mut self) -> Result<Response, Failure> {
+        let (gateway, query) = (self.gateway, self.query);
+        let _permit = gateway.admission.enter_long_poll(self.head)?;
+        let response = tokio::select! {
+            biased;
+            response = gateway.route(self.caller, Some(self.database)).run(&mut self, &query.options) => response,
+            () = gateway.sockets.closing.cancelled() => Err(unavailable("this node is stopping")),
+        };
+        gateway.recheck(&mut self.credential.clone())?;
+        check_restrictions(gateway, self.credential, self.database)?;
+        response
+    }
+
+    /// Rebuilds a past state from the history. That may cost seconds and show deleted rows, so it needs the right `read`.
+    async fn read_past(
+        &self,
+        database: DatabaseId,
+        options: &RequestOptions,
+    ) -> Result<Attempt<Response>, Failure> {
+        if self.credential.query().is_some() {
+            let text = "The answer in that state is no longer kept, and a token for one query does not open the \
+                        history: leave out at=, or use after=";
+            return Err(Failure::new(FailureKind::Gone, text));
+        }
+        let statement = self.query.statement.clone();
+        if !only_reads(&statement.sql) {
+            return Err(invalid_property(
+                "sql",
+                "must be a SELECT to read a past state by GET",
+            ));
+        }
+        let execute = self
+            .caller
+            .statements(database, vec![statement], None, options)?;
+        let answer = match self.caller.execute(execute).await? {
+            Executed::Answer(answer) => answer,
+            Executed::Forward(why) => return Ok(Attempt::Forward(why)),
+        };
+        let answer = ReadAnswer {
+            body: Body::from_results(&answer.results)?,
+            bookmark: answer.bookmark,
+            // Neither matters: the answer is private, and a cache must ask before each use.
+            is_volatile: false,
+            has_jurisdiction: false,
+            tally: answer.tally,
+            delivered: answer.delivered,
+        };
+        Ok(Attempt::Done(self.respond(database, answer)))
+    }
+
+    fn respond(&self, database: DatabaseId, answer: ReadAnswer) -> Response {
+        let (statistics, environment) = (&self.gateway.statistics, &self.gateway.environment);
+        if answer.tally.statements > 0 {
+            let query = statistics.identify(std::slice::from_ref(&self.query.statement));
+            let (bytes, now_ms) = (answer.body.json.len(), environment.clock.unix_ms());
+            statistics.count(database, &query, &answer.tally, bytes, now_ms);
+        }
+        let control = self.cache_control(&answer);
+        respond(self.head, answer, control)
+    }
+
+    fn cache_control(&self, answer: &ReadAnswer) -> CacheControl {
+        if answer.is_volatile {
+            return CacheControl::NoStore;
+        }
+        let may_share = self.query.is_all_in_url && !answer.has_jurisdiction;
+        let Some((claim, expiry_ms)) = self.credential.query().filter(|_| may_share) else {
+            return CacheControl::Private;
+        };
+        let lifetime = if self.query.unless.is_some() {
+            Lifetime::LONG_POLL
+        } else if matches!(
+            self.query.options.freshness,
+            Freshness::At(Moment::Bookmark(_))
+        ) {
+            Lifetime::IMMUTABLE
+        } else {
+            Lifetime::of(claim)
+        };
+        let now_ms = self.gateway.environment.clock.unix_ms();
+        lifetime.within(expiry_ms.saturating_sub(now_ms) / 1000)
+    }
+}
+
+/// Whether a replica's copy could answer a read by GET with these options.
+pub(crate) fn suits_a_copy(options: &RequestOptions) -> bool {
+    options.read != ReadContract::FirstPrimary
+        && matches!(
+            options.freshness,
+            Freshness::Any | Freshness::MaxStaleness(_)
+        )
+}
+
+/// Returns the rows, or 304 if the client has them.
+pub(crate) fn respond(head: &Parts, answer: ReadAnswer, control: CacheControl) -> Response {
+    let Body { json, etag } = answer.body;
+    // After a 304 without a lifetime, nginx would give its copy the old lifetime once more.
+    let mut response = if control != CacheControl::NoStore && client_has(head, etag) {
+        let mut response = Response::default();
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        response
+    } else {
+        envelope::json(StatusCode::OK, json.into())
+    };
+    let headers = response.headers_mut();
+    headers.insert(ETAG, weak(etag));
+    headers.insert(CACHE_CONTROL, control.header());
+    headers.insert(VARY, control.vary());
+    envelope::note_bookmark(&mut response, &answer.bookmark);
+    envelope::note_delivered(&mut response, answer.delivered);
+    response
+}
+
+fn client_has(head: &Parts, etag: ETag) -> bool {
+    let mut tags = header::list(&head.headers, IF_NONE_MATCH);
+    tags.any(|tag| tag == "*" || tag.parse() == Ok(etag))
+}
+
+fn weak(etag: ETag) -> HeaderValue {
+    let mut text = [0; 36];
+    write!(&mut text[..], "W/\"{etag}\"").expect("an ETag has 32 digits");
+    HeaderValue::from_bytes(&text).expect("hex digits")
+}
+
+fn unavailable(text: &str) -> Failure {
+    Failure::unavailable(text).retry_after(RETRY_WAIT)
+}

@@ -1,0 +1,169 @@
+//! Reads what a GET asks for from its URL and its headers.
+//!
+//! An unknown parameter is refused: a misspelt `after` would silently give an old answer.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::str::FromStr;
+
+use axum::http::Uri;
+use axum::http::request::Parts;
+use tidemark_gateway::Limits;
+use tidemark_gateway::http::crc;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_protocol::d1::{invalid_property, parse_params};
+use tidemark_protocol::live::ETag;
+use tidemark_protocol::render::ValueForm;
+use tidemark_protocol::{
+    Bookmark, Failure, FailureKind, Freshness, ReadContract, Statement, headers,
+};
+
+/// Proxies and CDNs pass a path and a query string of this length.
+const URL_BYTES_MAX: usize = 8000;
+
+/// The answer to a request with one of these headers is not for others.
+const PRIVATE_HEADERS: [&str; 5] = [
+    "authorization",
+    headers::BOOKMARK,
+    headers::READ,
+    headers::ON_MISS,
+    headers::VALUES,
+];
+
+type Text<'u> = Option<Cow<'u, str>>;
+
+/// The decoded parameters of a URL.
+#[derive(Default)]
+pub(super) struct Parameters<'u> {
+    pub(super) token: Text<'u>,
+    sql: Text<'u>,
+    params: Text<'u>,
+    values: Text<'u>,
+    after: Text<'u>,
+    at: Text<'u>,
+    unless: Text<'u>,
+    /// A parameter is unknown, or is there twice. The token is checked before this is reported.
+    mistake: Option<Failure>,
+}
+
+/// What a GET asks for.
+pub(super) struct Query {
+    pub(super) statement: Statement,
+    pub(super) options: RequestOptions,
+    pub(super) unless: Option<ETag>,
+    /// The token is in the URL, and no header selects the answer.
+    pub(super) is_all_in_url: bool,
+}
+
+impl<'u> Parameters<'u> {
+    pub(super) fn of(uri: &'u Uri) -> Self {
+        let mut all = Self::default();
+        for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
+            let place = match &*name {
+                "token" => &mut all.token,
+                "sql" => &mut all.sql,
+                "params" => &mut all.params,
+                "values" => &mut all.values,
+                "after" => &mut all.after,
+                "at" => &mut all.at,
+                "unless" => &mut all.unless,
+                _ => {
+                    let reason = "is none of sql, params, values, after, at, unless and token";
+                    all.mistake
+                        .get_or_insert_with(|| invalid_property(&name, reason));
+                    continue;
+                }
+            };
+            if place.replace(value).is_some() {
+                all.mistake
+                    .get_or_insert_with(|| invalid_property(&name, "is given twice"));
+            }
+        }
+        all
+    }
+
+    pub(super) fn parse(mut self, head: &Parts, limits: &Limits) -> Result<Query, Failure> {
+        let bytes = crc::target(&head.uri).len();
+        if bytes > URL_BYTES_MAX {
+            let text = format!(
+                "the URL has {bytes} bytes, and the limit is {URL_BYTES_MAX}: use POST, or a view"
+            );
+            return Err(Failure::too_large(text));
+        }
+        self.mistake.take().map_or(Ok(()), Err)?;
+        let options = self.options(head, limits)?;
+        let unless = parsed("unless", &self.unless)?;
+        if unless.is_some() && matches!(options.freshness, Freshness::At(_)) {
+            return Err(invalid_property(
+                "unless",
+                "Not allowed with at: a past state does not change",
+            ));
+        }
+        let sql = self
+            .sql
+            .ok_or_else(|| invalid_property("sql", "Required"))?
+            .into_owned();
+        let params = match self.params {
+            Some(params) => parse_params(params.as_bytes(), options.form, &limits.query)?,
+            None => Vec::new(),
+        };
+        let mut names = head.headers.keys();
+        Ok(Query {
+            statement: Statement { sql, params },
+            options,
+            unless,
+            is_all_in_url: self.token.is_some()
+                && !names.any(|name| PRIVATE_HEADERS.contains(&name.as_str())),
+        })
+    }
+
+    /// Adds to the options of the headers those of the URL.
+    fn options(&self, head: &Parts, limits: &Limits) -> Result<RequestOptions, Failure> {
+        let mut options = RequestOptions::read_within(limits.statements_deadline, &head.headers)?;
+        options.request = None;
+        options.form = match self.values.as_deref() {
+            None => options.form,
+            Some("d1") => ValueForm::D1,
+            Some("exact") => ValueForm::Exact,
+            Some(_) => return Err(invalid_property("values", "is neither 'exact' nor 'd1'")),
+        };
+        if let Some(at) = parsed("at", &self.at)? {
+            if options.freshness != Freshness::Any {
+                return Err(invalid_property(
+                    "at",
+                    "Not allowed with the header tidemark-read",
+                ));
+            }
+            options.freshness = Freshness::At(at);
+        }
+        let after = parsed("after", &self.after);
+        let after = after.map_err(|it| Failure::new(FailureKind::BadBookmark, it.message))?;
+        options.read = contract(options.read, after)?;
+        Ok(options)
+    }
+}
+
+/// Returns the contract of a GET, from the session in its headers and `after=` in its URL.
+pub(crate) fn contract(
+    session: ReadContract,
+    after: Option<Bookmark>,
+) -> Result<ReadContract, Failure> {
+    Ok(match (session, after.map(ReadContract::Bookmark)) {
+        // Unlike a POST, a GET without a session is answered by the node that was asked.
+        (ReadContract::Primary, None) => ReadContract::FirstUnconstrained,
+        (session, None) => session,
+        (ReadContract::Primary | ReadContract::FirstUnconstrained, Some(after)) => after,
+        (session, Some(after)) if session == after => after,
+        (ReadContract::FirstPrimary | ReadContract::Bookmark(_), Some(_)) => {
+            return Err(invalid_property(
+                "after",
+                "differs from the session in the headers",
+            ));
+        }
+    })
+}
+
+fn parsed<T: FromStr<Err: Display>>(name: &str, text: &Text<'_>) -> Result<Option<T>, Failure> {
+    let parsed = text.as_deref().map(str::parse).transpose();
+    parsed.map_err(|error| invalid_property(name, error))
+}

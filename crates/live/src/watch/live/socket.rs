@@ -1,0 +1,398 @@
+//! A WebSocket with watches and streams of changes.
+//!
+//! One task reads a message or sends one, and queues nothing. While a send waits for a slow client, no source is asked for more.
+//!
+//! Trap: a node has many idle sockets. The task keeps no head of a request, which would pin the server's read buffer, and boxes
+//! what it seldom needs.
+
+pub(super) mod user;
+
+use std::collections::VecDeque;
+use std::future::{pending, poll_fn};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::http::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use tidemark_apps::App;
+use tidemark_gateway::access::Credential;
+use tidemark_gateway::http::admission::cut_off;
+use tidemark_gateway::http::paths::parse_fields;
+use tidemark_gateway::http::web_socket::{HELLO_WAIT, Socket, Upgrade, close};
+use tidemark_protocol::Failure;
+use tidemark_protocol::d1::malformed;
+use tidemark_protocol::live::{ClientMessage, MESSAGE_BYTES_MAX, WatchMessage};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
+use tokio_tungstenite::tungstenite::{Error as SocketError, Message as Frame};
+
+use super::value_form;
+use super::watches::{WATCHES_MAX, Watches};
+use super::wire::{accept, send};
+use crate::watch::changes::Consumer;
+use crate::watch::message::{Message, Messages};
+use crate::watch::relay::{KEEPALIVE_INTERVAL, REQUEST_BYTES_MAX, seal, unseal};
+
+/// The streams of changes in one socket.
+const STREAMS_MAX: usize = 16;
+
+struct Connection {
+    watches: Box<Watches>,
+    /// The one that sent last is at the back.
+    streams: VecDeque<(u64, Messages)>,
+    /// It stands for all messages without a token, and may itself be a refusal.
+    credential: Credential,
+    /// The first message has come. A `state` before it would not cover the watches that another node hands over.
+    has_begun: bool,
+    /// The socket is for an end user of this app, and takes only the messages of [`user`].
+    app: Option<Arc<App>>,
+}
+
+enum Outgoing {
+    OfWatches(Message),
+    Json(Bytes),
+}
+
+/// Takes the connection over. `credential` is that of its request, and `greeting` is sent before any other message.
+pub(super) fn upgrade(
+    upgrade: Upgrade,
+    watches: Box<Watches>,
+    credential: Credential,
+    app: Option<Arc<App>>,
+    greeting: Option<Bytes>,
+) -> Response {
+    let is_for_node = watches.search.is_for_node;
+    let bytes_max = if is_for_node {
+        REQUEST_BYTES_MAX
+    } else {
+        MESSAGE_BYTES_MAX
+    };
+    let mut connection = Box::new(Connection {
+        watches,
+        streams: VecDeque::new(),
+        credential,
+        has_begun: false,
+        app,
+    });
+    let (response, socket) = accept(upgrade, bytes_max);
+    tokio::spawn(async move {
+        if let Some(mut socket) = socket.await
+            && let Err(failure) = connection.serve(&mut socket, greeting).await
+        {
+            Box::pin(connection.end(&mut socket, failure)).await;
+        }
+    });
+    response
+}
+
+impl Connection {
+    /// Runs until the client goes, or until a failure that it must be told.
+    async fn serve(&mut self, socket: &mut Socket, greeting: Option<Bytes>) -> Result<(), Failure> {
+        if let Some(json) = greeting {
+            let (kind, message) = self.encode(json);
+            let backlog = &self.watches.search.gateway.backlog;
+            if send(socket, backlog, kind, message).await.is_err() {
+                return Ok(());
+            }
+        }
+        let is_for_node = self.watches.search.is_for_node;
+        let closing = self.watches.search.gateway.sockets.closing.clone();
+        let mut due = None;
+        while socket.shrink().await.is_some() {
+            due = self
+                .timer()
+                .map(|wait| due.unwrap_or_else(|| Instant::now() + wait));
+            let timer = async {
+                match due {
+                    Some(due) => Box::pin(closing.run_until_cancelled(sleep_until(due))).await,
+                    None => pending().await,
+                }
+            };
+            let time_left = self.time_left_of_user();
+            let expiry = async {
+                match time_left {
+                    Some(time) => Box::pin(closing.run_until_cancelled(sleep(time))).await,
+                    None => pending().await,
+                }
+            };
+            let outgoing = async {
+                tokio::select! {
+                    message = self.watches.next() => message.map(Outgoing::OfWatches),
+                    json = poll_fn(|cx| poll_streams(&mut self.streams, cx)) => Ok(Outgoing::Json(json)),
+                }
+            };
+            // Watches that were sent together are read before the first is answered.
+            let replies = tokio::select! {
+                biased;
+                elapsed = timer => match elapsed {
+                    None => return Ok(()),
+                    Some(()) if is_for_node && self.has_begun => {
+                        due = None;
+                        vec![Outgoing::Json(Bytes::new())]
+                    }
+                    Some(()) => {
+                        let reason = format!("the socket had no hello or no token for {HELLO_WAIT:?}");
+                        let _ = socket.send(close(CloseCode::Policy, &reason)).await;
+                        return Ok(());
+                    }
+                },
+                elapsed = expiry => {
+                    elapsed.ok_or_else(|| Failure::unavailable("this node is stopping: resume at another"))?;
+                    Vec::new()
+                }
+                frame = socket.next() => match frame {
+                    Some(Ok(Frame::Close(_))) | None => {
+                        // The library has queued the answer to it.
+                        let _ = socket.flush().await;
+                        return Ok(());
+                    }
+                    Some(Ok(frame)) => {
+                        let refusals = match self.app.clone() {
+                            Some(app) => Box::pin(self.receive_from_user(&app, frame)).await?,
+                            None => self.receive(frame)?,
+                        };
+                        refusals.into_iter().map(Outgoing::OfWatches).collect()
+                    }
+                    // Between nodes that is damage, and the other node will connect again.
+                    Some(Err(_)) if is_for_node => return Ok(()),
+                    Some(Err(error)) => return Err(unreadable(&error)),
+                },
+                reply = outgoing, if self.has_begun => vec![reply?],
+            };
+            self.check_user()?;
+            for reply in replies {
+                let json = match reply {
+                    Outgoing::OfWatches(message) => self.for_client(message).into_json(),
+                    Outgoing::Json(json) => json,
+                };
+                let (kind, message) = self.encode(json);
+                let backlog = &self.watches.search.gateway.backlog;
+                if send(socket, backlog, kind, message).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Releases all sources, and tells the client why the socket ends.
+    async fn end(self: Box<Self>, socket: &mut Socket, failure: Failure) {
+        let failure = self.failure_for_client(failure);
+        let code = if failure.kind.retryable() {
+            CloseCode::Again
+        } else {
+            CloseCode::Policy
+        };
+        let close = close(code, &failure.message);
+        let (kind, error) = self.encode(Message::from(failure).into_json());
+        let backlog = self.watches.search.gateway.backlog.clone();
+        drop(self);
+        if send(socket, &backlog, kind, error).await.is_ok() {
+            // A client that is gone needs no reason.
+            let _ = socket.send(close).await;
+        }
+    }
+
+    /// Another node gets signs of life, and a stranger is cut off. All other sockets have no timer.
+    fn timer(&self) -> Option<Duration> {
+        match self.watches.search.is_for_node {
+            true => Some(KEEPALIVE_INTERVAL),
+            false => (!self.watches.is_admitted()).then_some(HELLO_WAIT),
+        }
+    }
+
+    fn encode(&self, json: Bytes) -> (Data, Bytes) {
+        if self.watches.search.is_for_node {
+            let mut bytes = Vec::from(json);
+            seal(&mut bytes, 0);
+            return (Data::Binary, bytes.into());
+        }
+        (Data::Text, json)
+    }
+
+    /// Does what a frame asks for. Returns the errors of the watches and streams that it has refused.
+    fn receive(&mut self, frame: Frame) -> Result<Vec<Message>, Failure> {
+        let mut refusals = Vec::new();
+        for message in self.decode(frame, |text| serde_json::from_str(text), &mut refusals)? {
+            refusals.extend(self.apply(message)?);
+        }
+        Ok(refusals)
+    }
+
+    /// Returns the messages of a frame. `parse` reads one that is not from a node.
+    fn decode(
+        &mut self,
+        frame: Frame,
+        parse: fn(&str) -> serde_json::Result<ClientMessage>,
+        refusals: &mut Vec<Message>,
+    ) -> Result<Vec<ClientMessage>, Failure> {
+        let messages = match frame {
+            frame if self.watches.search.is_for_node => {
+                self.has_begun = true;
+                serde_json::from_slice(&unseal(frame.into_data())?)
+                    .map_err(|error| malformed(&error))?
+            }
+            Frame::Text(text) => match parse(&text) {
+                Ok(message) => vec![message],
+                Err(error) => {
+                    refusals.push(self.refuse(&text, &error)?);
+                    Vec::new()
+                }
+            },
+            Frame::Binary(_) => return Err(malformed(&"this socket takes only text")),
+            Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => Vec::new(),
+        };
+        // Any client can ask as a node does, and each message may cost the check of a signature.
+        if messages.len() > WATCHES_MAX + 1 {
+            return Err(malformed(
+                &"a node hands over the watches of one socket at most",
+            ));
+        }
+        Ok(messages)
+    }
+
+    /// Answers a message that cannot be parsed. If it has an id, the other watches continue.
+    fn refuse(&mut self, text: &str, error: &serde_json::Error) -> Result<Message, Failure> {
+        #[derive(Deserialize)]
+        struct Head {
+            id: u64,
+            r#type: String,
+        }
+
+        let head: Head = serde_json::from_str(text).map_err(|_| malformed(error))?;
+        self.unwatch(head.id);
+        // The error of a tagged enum does not name the field.
+        let watch = parse_fields::<WatchMessage>(&mut serde_json::Deserializer::from_str(text));
+        let named = watch
+            .err()
+            .filter(|_| head.r#type == "watch" && self.app.is_none());
+        Ok(Message::Error(
+            Some(head.id),
+            named.unwrap_or_else(|| malformed(error)),
+        ))
+    }
+
+    fn apply(&mut self, message: ClientMessage) -> Result<Option<Message>, Failure> {
+        if !self.has_begun && !matches!(message, ClientMessage::Hello { .. }) {
+            self.hello(None, None)?;
+        }
+        let (id, begun) = match message {
+            ClientMessage::Hello { token, values } => {
+                return self
+                    .hello(token.as_deref(), values.as_deref())
+                    .map(|()| None);
+            }
+            ClientMessage::Reach { bookmark } => {
+                return self.watches.reach(bookmark).map(|()| None);
+            }
+            ClientMessage::Token { id: None, token } => {
+                self.credential = self.credential_of(Some(&token));
+                return self.watches.renew_own(&self.credential).map(|()| None);
+            }
+            ClientMessage::Token {
+                id: Some(id),
+                token,
+            } => (
+                id,
+                self.watches.renew(id, &self.credential_of(Some(&token))),
+            ),
+            ClientMessage::Unwatch { id } => {
+                self.unwatch(id);
+                return Ok(None);
+            }
+            ClientMessage::Watch(watch) => {
+                self.unwatch(watch.id);
+                let credential = self.credential_of(watch.token.as_deref());
+                (watch.id, self.watches.watch(watch, credential))
+            }
+            ClientMessage::Changes { id, parameters } => {
+                self.unwatch(id);
+                (id, self.changes(id, parameters))
+            }
+        };
+        Ok(begun.err().map(|failure| Message::Error(Some(id), failure)))
+    }
+
+    fn hello(&mut self, token: Option<&str>, values: Option<&str>) -> Result<(), Failure> {
+        if std::mem::replace(&mut self.has_begun, true) {
+            return Err(malformed(&"hello must be the first message"));
+        }
+        if let Some(values) = values {
+            self.watches.form = value_form(values)?;
+        }
+        self.credential = self.credential_of(token);
+        let has_token = token.is_some() || self.credential.token().is_some();
+        // Otherwise each watch must bring its own token.
+        if has_token
+            || self
+                .watches
+                .search
+                .gateway
+                .recheck(&mut self.credential)
+                .is_ok()
+        {
+            self.watches.admit(self.credential.clone())?;
+        }
+        Ok(())
+    }
+
+    fn credential_of(&self, token: Option<&str>) -> Credential {
+        let Some(token) = token else {
+            return self.credential.clone();
+        };
+        // The upgrade has checked the origin of the page.
+        let (head, ()) = Request::new(()).into_parts();
+        self.watches.search.gateway.credential_of(&head, token)
+    }
+
+    fn changes(&mut self, id: u64, parameters: Map<String, Value>) -> Result<(), Failure> {
+        if self.streams.len() >= STREAMS_MAX {
+            let text = format!("a socket may have {STREAMS_MAX} streams of changes: open another");
+            return Err(Failure::too_large(text));
+        }
+        let request = parse_fields(parameters)?;
+        let search = &self.watches.search;
+        let consumer = Consumer::new(
+            &search.gateway,
+            search.database(),
+            request,
+            self.credential.clone(),
+        )?;
+        self.streams.push_back((id, consumer.into_messages()));
+        Ok(())
+    }
+
+    fn unwatch(&mut self, id: u64) {
+        self.watches.unwatch(id);
+        self.streams.retain(|(stream, _)| *stream != id);
+    }
+}
+
+/// Returns the next message of any stream, with the stream's id in it.
+fn poll_streams(streams: &mut VecDeque<(u64, Messages)>, cx: &mut Context<'_>) -> Poll<Bytes> {
+    for _ in 0..streams.len() {
+        let (id, polled) = (streams[0].0, streams[0].1.poll_next_unpin(cx));
+        streams.rotate_left(1);
+        if let Poll::Ready(Some(message)) = polled {
+            if message.is_last() {
+                streams.pop_back();
+            }
+            let head = format!(r#"{{"id":{id},"#);
+            return Poll::Ready([head.as_bytes(), &message.into_json()[1..]].concat().into());
+        }
+    }
+    Poll::Pending
+}
+
+fn unreadable(error: &SocketError) -> Failure {
+    if let SocketError::Capacity(_) = error {
+        let text = format!("the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes");
+        return Failure::too_large(text);
+    }
+    cut_off(error).unwrap_or_else(|| malformed(error))
+}

@@ -1,0 +1,549 @@
+//! The watches of one connection, which outlive their sources.
+//!
+//! A new source gets all watches in one step, each with the ETag of its last answer, and the last bookmark. So equal rows are
+//! not sent again, bookmarks never go back, and the first `state` covers every watch.
+//!
+//! Each watch has a token, which the node that runs it checks. A connection without a token of its own finds its source with
+//! that of a watch, and has none while it has no watch.
+//!
+//! The watches of an end user have names in place of SQL, and share the connection's token.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::pending;
+use std::sync::Arc;
+
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use tidemark_apps::Activity;
+use tidemark_gateway::access::{Caller, Credential};
+use tidemark_gateway::metrics::Route;
+use tidemark_protocol::live::{ClientMessage, ETag, Subscription, Update, WatchMessage};
+use tidemark_protocol::render::ValueForm;
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Right};
+use tokio::sync::Notify;
+
+use crate::api::LiveGateway;
+use crate::apps::subscription::NamedQueries;
+use crate::watch::message::{Message, without_confirmations};
+use crate::watch::search::{Found, Open, Search, handed_back};
+use crate::watch::tokens::{Registration, Throttle};
+
+/// The watches of one connection. The source has this limit too, but there may be none.
+pub(super) const WATCHES_MAX: usize = 256;
+/// The size of their messages together, each with its token.
+const WATCHES_BYTES_MAX: usize = 1 << 20;
+
+type Source = Found<Box<dyn Subscription>>;
+
+pub(super) struct Watches {
+    pub(super) search: Search<ValueForm>,
+    pub(super) form: ValueForm,
+    source: Option<Source>,
+    /// An empty subscription, whose first state shows that this node can replace the relay.
+    candidate: Option<Box<dyn Subscription>>,
+    /// The connection's own token.
+    own: Option<Registration>,
+    /// The watch whose token the search uses instead.
+    lender: Option<u64>,
+    /// The values are boxed, because a node of the map has room for eleven.
+    watches: BTreeMap<u64, Box<Watched>>,
+    /// The newest bookmark that the client has got or asked for.
+    floor: Option<Bookmark>,
+    /// Watches that have ended, and whose client does not know it yet.
+    ended: VecDeque<(u64, Failure)>,
+    alarm: Arc<Notify>,
+    throttle: Throttle,
+}
+
+struct Watched {
+    /// Its `etag` follows the answers.
+    message: WatchMessage,
+    is_answered: bool,
+    bytes: usize,
+    registration: Registration,
+}
+
+impl Open for ValueForm {
+    type Local = Box<dyn Subscription>;
+    const ROUTE: Route = Route::Live;
+    const UPGRADES: bool = true;
+
+    async fn open(
+        &self,
+        gateway: &LiveGateway,
+        database: DatabaseId,
+    ) -> Result<Option<Self::Local>, Failure> {
+        Ok(gateway
+            .queries
+            .as_ref()
+            .and_then(|it| it.subscribe(database, *self)))
+    }
+
+    fn path(&self) -> String {
+        match self {
+            Self::D1 => "live".to_owned(),
+            Self::Exact => "live?values=exact".to_owned(),
+        }
+    }
+}
+
+impl Watches {
+    pub(super) fn new(gateway: &Arc<LiveGateway>, database: String, form: ValueForm) -> Box<Self> {
+        Box::new(Self {
+            search: Search::new(gateway, database),
+            form,
+            source: None,
+            candidate: None,
+            own: None,
+            lender: None,
+            watches: BTreeMap::new(),
+            floor: None,
+            ended: VecDeque::new(),
+            alarm: Arc::default(),
+            throttle: Throttle::default(),
+        })
+    }
+
+    /// Gives the connection a token of its own. It ends with that token.
+    pub(super) fn admit(&mut self, credential: Credential) -> Result<(), Failure> {
+        self.own = Some(self.register(credential, Activity::Socket)?);
+        Ok(())
+    }
+
+    fn register(
+        &self,
+        credential: Credential,
+        activity: Activity,
+    ) -> Result<Registration, Failure> {
+        match credential.user().map(|user| user.account.enter(activity)) {
+            Some(permit) => Ok(Registration::of_user(credential, permit?)),
+            None => Registration::new(
+                &self.search.gateway,
+                credential,
+                &self.search.database(),
+                &self.alarm,
+            ),
+        }
+    }
+
+    /// Replaces the connection's own token, also in the watches that have it. An end user's must have the same claims.
+    pub(super) fn renew_own(&mut self, credential: &Credential) -> Result<(), Failure> {
+        let Some(old) = self.own.as_ref().map(Registration::credential) else {
+            return self.admit(credential.clone());
+        };
+        if credential.user().is_some() {
+            let of_watches = self.watches.values_mut().map(|it| &mut it.registration);
+            of_watches
+                .chain(&mut self.own)
+                .for_each(|it| it.renew_user(credential));
+        } else {
+            self.admit(credential.clone())?;
+            for id in self.ids() {
+                if self.watches[&id].message.token.as_deref() == old.token()
+                    && let Err(failure) = self.replace_token(id, credential.clone())
+                {
+                    self.end(id, failure);
+                }
+            }
+        }
+        self.relay_token(None, credential);
+        Ok(())
+    }
+
+    /// Replaces the token of one watch, if there is one with this id. A failure ends the watch.
+    pub(super) fn renew(&mut self, id: u64, credential: &Credential) -> Result<(), Failure> {
+        if self.watches.contains_key(&id) {
+            self.replace_token(id, credential.clone())
+                .inspect_err(|_| self.unwatch(id))?;
+            self.relay_token(Some(id), credential);
+        }
+        Ok(())
+    }
+
+    /// The node checks the new token as that of a new watch. The answer is kept, so nothing runs and nothing is sent.
+    fn replace_token(&mut self, id: u64, credential: Credential) -> Result<(), Failure> {
+        let token = credential.token().map(str::to_owned);
+        let registration = self.register(credential, Activity::Watch)?;
+        let watched = self.watches.get_mut(&id).expect("the caller has found it");
+        (watched.message.token, watched.registration) = (token, registration);
+        self.run_here(id)
+    }
+
+    fn relay_token(&mut self, id: Option<u64>, credential: &Credential) {
+        if let (Some(Found::There(relay)), Some(token)) = (&mut self.source, credential.token()) {
+            relay.send(&[ClientMessage::Token {
+                id,
+                token: token.to_owned(),
+            }]);
+        }
+    }
+
+    /// Whether the connection or any of its watches has a valid token.
+    pub(super) fn is_admitted(&self) -> bool {
+        self.own.is_some() || !self.watches.is_empty()
+    }
+
+    /// Finds a source within the client's request. Returns the answer that sends another node elsewhere, if there is one.
+    pub(super) async fn open(
+        &mut self,
+        caller: &Caller<'_>,
+        credential: &Credential,
+        head: &Parts,
+    ) -> Result<Option<Response>, Failure> {
+        match self
+            .search
+            .first(caller, &self.form, credential, head)
+            .await?
+        {
+            Ok(source) => self.attach(source).map(|()| None),
+            Err(pointer) => Ok(Some(pointer)),
+        }
+    }
+
+    /// Begins a watch whose id is free. A refusal may also come later, as a message.
+    pub(super) fn watch(
+        &mut self,
+        mut message: WatchMessage,
+        credential: Credential,
+    ) -> Result<(), Failure> {
+        let is_of_user = credential.user().is_some();
+        let has_user = self
+            .own
+            .as_ref()
+            .is_some_and(|own| own.credential().user().is_some());
+        assert_eq!(is_of_user, has_user, "a name would run as SQL");
+        message.token = credential
+            .token()
+            .filter(|_| !is_of_user)
+            .map(str::to_owned);
+        let registration = self.register(credential, Activity::Watch)?;
+        // A relayed watch must have the same size at the leader, whatever its ETag is by then.
+        let sized = (
+            &message.sql,
+            &message.params,
+            &message.every,
+            &message.token,
+        );
+        let bytes = serde_json::to_vec(&sized).map_or(0, |json| json.len());
+        if self.watches.len() >= WATCHES_MAX
+            || bytes + self.watches.values().map(|it| it.bytes).sum::<usize>() > WATCHES_BYTES_MAX
+        {
+            let text = format!(
+                "a socket may have {WATCHES_MAX} watches, with {WATCHES_BYTES_MAX} bytes of SQL, parameters and tokens: open another"
+            );
+            return Err(Failure::too_large(text));
+        }
+        let id = message.id;
+        if let Some(Found::There(relay)) = &mut self.source {
+            relay.send(&[ClientMessage::Watch(message.clone())]);
+        }
+        self.watches.insert(
+            id,
+            Box::new(Watched {
+                message,
+                is_answered: false,
+                bytes,
+                registration,
+            }),
+        );
+        self.run_here(id).inspect_err(|_| self.unwatch(id))
+    }
+
+    pub(super) fn unwatch(&mut self, id: u64) {
+        self.ended.retain(|(ended, _)| *ended != id);
+        if self.watches.remove(&id).is_none() {
+            return;
+        }
+        match &mut self.source {
+            Some(Found::Here(subscription)) => subscription.unwatch(id),
+            Some(Found::There(relay)) => relay.send(&[ClientMessage::Unwatch { id }]),
+            None => {}
+        }
+        if self.lender.take_if(|lender| *lender == id).is_some() {
+            self.search.cancel();
+        }
+        if !self.is_admitted() {
+            (self.source, self.candidate) = (None, None);
+        }
+    }
+
+    pub(super) fn reach(&mut self, bookmark: Bookmark) -> Result<(), Failure> {
+        self.raise_floor(bookmark);
+        match &mut self.source {
+            Some(Found::Here(subscription)) => subscription.reach(bookmark)?,
+            Some(Found::There(relay)) => relay.send(&[ClientMessage::Reach { bookmark }]),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Waits for the next message. A failure ends the connection. It is cancel-safe.
+    pub(super) async fn next(&mut self) -> Result<Message, Failure> {
+        let alarm = Arc::clone(&self.alarm);
+        loop {
+            if let Some((id, failure)) = self.ended.pop_front() {
+                return Ok(Message::Error(Some(id), failure));
+            }
+            let message = tokio::select! {
+                biased;
+                () = alarm.notified() => self.check_tokens().map(|()| None)?,
+                message = self.step() => message?,
+            };
+            let Some(mut message) = message else { continue };
+            match &mut message {
+                Message::Data {
+                    json,
+                    cursor,
+                    etags,
+                } => {
+                    self.search.note_message();
+                    self.raise_floor(cursor.bookmark);
+                    self.note_answers(json, etags);
+                }
+                // The leader and this node may both notice that a token has ended.
+                Message::Error(Some(id), _) if !self.watches.contains_key(id) => continue,
+                Message::Error(Some(id), _) => self.unwatch(*id),
+                Message::Stale(_) | Message::End(_) | Message::Error(None, _) => {}
+            }
+            return Ok(message);
+        }
+    }
+
+    /// Keeps the ETags of a `state`. A new source confirms those that it was handed, which is no news for the client.
+    fn note_answers(&mut self, json: &mut Bytes, etags: &[(u64, ETag)]) {
+        let mut known = Vec::new();
+        for (id, etag) in etags {
+            if let Some(watched) = self.watches.get_mut(id) {
+                if watched.is_answered && watched.message.etag == Some(*etag) {
+                    known.push(*id);
+                }
+                (watched.message.etag, watched.is_answered) = (Some(*etag), true);
+            }
+        }
+        if !known.is_empty()
+            && let Ok(rest) = without_confirmations(json, &known)
+        {
+            *json = rest;
+        }
+    }
+
+    fn check_tokens(&mut self) -> Result<(), Failure> {
+        self.own.as_ref().map_or(Ok(()), Registration::check)?;
+        for id in self.ids() {
+            match self.watches[&id].registration.check() {
+                // The node is stopping.
+                Err(failure) if failure.kind == FailureKind::Unavailable => return Err(failure),
+                Err(failure) => self.end(id, failure),
+                Ok(()) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for one event of the source, or of the search for one.
+    async fn step(&mut self) -> Result<Option<Message>, Failure> {
+        self.throttle.wait().await?;
+        self.nominate();
+        let received = match (&mut self.source, &mut self.candidate) {
+            (None, _) => return Box::pin(self.find_source()).await,
+            (Some(Found::Here(subscription)), _) => {
+                let update = subscription.next().await;
+                self.message_of(update)
+            }
+            (Some(Found::There(relay)), None) => relay.next().await,
+            (Some(Found::There(relay)), Some(candidate)) => tokio::select! {
+                biased;
+                update = candidate.next() => {
+                    // The relay may have advanced meanwhile, and only a new subscription takes a floor.
+                    let caught_up = matches!(update, Update::State(_));
+                    let fresh = caught_up.then(|| self.subscribe_here()).flatten();
+                    self.candidate = None;
+                    if let Some(subscription) = fresh {
+                        self.attach(Found::Here(subscription))?;
+                    }
+                    Ok(None)
+                }
+                received = relay.next() => received,
+            },
+        };
+        received.or_else(|failure| self.lose(failure).map(|()| None))
+    }
+
+    fn message_of(&mut self, update: Update) -> Result<Option<Message>, Failure> {
+        let message = match update {
+            Update::RowsRead(shares) => {
+                for (id, rows) in shares {
+                    self.search.count_usage(rows, 0);
+                    if let Some(watched) = self.watches.get(&id) {
+                        self.throttle
+                            .count(&self.search.gateway, &watched.registration, rows);
+                    }
+                }
+                return Ok(None);
+            }
+            Update::State(state) => {
+                self.search.count_usage(0, state.json.len());
+                // The answers may be for several tokens, which share the rows evenly.
+                for watched in state
+                    .etags
+                    .iter()
+                    .filter_map(|(id, _)| self.watches.get(id))
+                {
+                    let rows = state.rows.div_ceil(state.etags.len() as u64);
+                    self.throttle
+                        .count(&self.search.gateway, &watched.registration, rows);
+                }
+                Ok(Message::Data {
+                    json: state.json.into(),
+                    cursor: state.bookmark.into(),
+                    etags: state.etags,
+                })
+            }
+            Update::Stale(reason) => Ok(Message::Stale(reason)),
+            Update::Refused { id, failure } => Ok(Message::Error(Some(id), failure)),
+            Update::Forward(_) => Err(handed_back()),
+            Update::Failed(failure) => Err(failure),
+        };
+        message.map(Some)
+    }
+
+    /// Now and then, asks this node whether it has what the relay has delivered.
+    fn nominate(&mut self) {
+        if let (Some(Found::There(_)), None, Some(floor)) =
+            (&self.source, &self.candidate, self.floor)
+            && self.search.may_return(false).is_some()
+            && let Some(mut candidate) = self.subscribe_here()
+            && candidate.reach(floor).is_ok()
+        {
+            self.candidate = Some(candidate);
+        }
+    }
+
+    fn subscribe_here(&self) -> Option<Box<dyn Subscription>> {
+        let queries = self.search.gateway.queries.as_ref()?;
+        queries.subscribe(self.search.uuid?, self.form)
+    }
+
+    async fn find_source(&mut self) -> Result<Option<Message>, Failure> {
+        if self.search.is_for_node {
+            return Err(handed_back());
+        }
+        let (lender, registration) = match (&self.own, self.watches.first_key_value()) {
+            (Some(own), _) => (None, own),
+            (None, Some((id, watched))) => (Some(*id), &watched.registration),
+            (None, None) => return pending().await,
+        };
+        let wanted = || {
+            self.lender = lender;
+            (self.form, registration.credential().for_its_database())
+        };
+        match (self.search.next(wanted).await, self.lender) {
+            (Ok(Ok(source)), _) => self.attach(source)?,
+            (Ok(Err(reason)), _) => return Ok(Some(Message::Stale(reason))),
+            (Err(failure), Some(id)) if matches!(failure.kind.status(), 401 | 403) => {
+                let was_answered = self.watches[&id].is_answered;
+                let failure = if was_answered {
+                    self.search.explain(failure)
+                } else {
+                    failure
+                };
+                self.end(id, failure);
+            }
+            (Err(failure), _) => return Err(self.search.explain(failure)),
+        }
+        Ok(None)
+    }
+
+    /// Hands all watches to a new source.
+    fn attach(&mut self, mut source: Source) -> Result<(), Failure> {
+        if let Some(user) = self
+            .own
+            .as_ref()
+            .and_then(|own| own.credential().user().cloned())
+            && let Found::Here(inner) = source
+        {
+            let database = self.search.uuid.expect("a source names its database");
+            source = Found::Here(NamedQueries::new(
+                &self.search.gateway,
+                &user,
+                database,
+                inner,
+            ));
+        }
+        match &mut source {
+            Found::Here(subscription) => self
+                .floor
+                .map_or(Ok(()), |floor| subscription.reach(floor))?,
+            Found::There(relay) => {
+                let reach = self.floor.map(|bookmark| ClientMessage::Reach { bookmark });
+                let watches = self
+                    .watches
+                    .values()
+                    .map(|it| ClientMessage::Watch(it.message.clone()));
+                relay.send(&Vec::from_iter(reach.into_iter().chain(watches)));
+            }
+        }
+        (self.source, self.lender) = (Some(source), None);
+        for id in self.ids() {
+            if let Err(failure) = self.run_here(id) {
+                self.end(id, failure);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the right to a watch and begins it, if the source is this node.
+    fn run_here(&mut self, id: u64) -> Result<(), Failure> {
+        let (Some(Found::Here(subscription)), Some(database)) =
+            (&mut self.source, self.search.uuid)
+        else {
+            return Ok(());
+        };
+        let (gateway, watched) = (&self.search.gateway, &self.watches[&id]);
+        let limits = gateway.admission.limits();
+        let mut watch = watched.message.parse(self.form, &limits.query)?;
+        watch.run_max = limits.sql_time_max;
+        let credential = watched
+            .registration
+            .credential()
+            .for_query(&mut watch.statement);
+        let caller = gateway.caller_of(Route::Live, &credential);
+        match caller
+            .check_token()
+            .and_then(|()| caller.check(database, Right::Read))
+        {
+            Ok(()) => subscription.watch(watch),
+            // The database has just left, and a right by its name cannot be checked here.
+            Err(_) if gateway.names.name(database).is_none() => {
+                self.source = None;
+                Ok(())
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn lose(&mut self, failure: Failure) -> Result<(), Failure> {
+        self.candidate = None;
+        let was_here = matches!(self.source.take(), Some(Found::Here(_)));
+        self.search.lose(failure, was_here)
+    }
+
+    fn end(&mut self, id: u64, failure: Failure) {
+        self.unwatch(id);
+        self.ended.push_back((id, failure));
+    }
+
+    fn raise_floor(&mut self, to: Bookmark) {
+        if self
+            .floor
+            .is_none_or(|floor| !floor.claimed().reached(&to.claimed()))
+        {
+            self.floor = Some(to);
+        }
+    }
+
+    fn ids(&self) -> Vec<u64> {
+        self.watches.keys().copied().collect()
+    }
+}

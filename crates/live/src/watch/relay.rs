@@ -1,0 +1,236 @@
+//! The connection over which a node gets one subscriber's messages from the leader.
+//!
+//! It uses the routes of clients: JSON lines for changes, and a WebSocket for live queries. Between nodes, each line and
+//! each message ends with its CRC in eight hex digits, and the leader sends an empty one every [`KEEPALIVE_INTERVAL`].
+//! Damage and silence count as a lost source, so the subscriber continues after its last good message.
+//!
+//! So does `stale`, because another node may lead by now. But a source that is stale from the start is the best that a search has
+//! just found. It is kept for one heartbeat, or all subscribers would keep reconnecting to a cell without a majority.
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use axum::body::BodyDataStream;
+use axum::http::StatusCode;
+use axum::response::Response;
+use bytes::{Bytes, BytesMut};
+use futures_util::{SinkExt, StreamExt};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use tidemark_gateway::http::header;
+use tidemark_gateway::http::peer_failure::{broken, refusal};
+use tidemark_gateway::http::sockets::{Counted, SUBSCRIBER_BYTES, SocketPermit};
+use tidemark_protocol::changes::{Cursor, StreamError};
+use tidemark_protocol::crc::body_crc;
+use tidemark_protocol::live::{ClientMessage, ETag};
+use tidemark_protocol::{DatabaseId, Failure, headers};
+use tokio::time::{Instant, timeout_at};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message as Frame;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+
+use super::message::Message;
+use crate::api::LiveGateway;
+
+pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The longest message from the leader. It holds all answers of a socket, or the largest row.
+const MESSAGE_BYTES_MAX: usize = 1 << 30;
+/// The longest message to the leader, and the most that may wait to be sent. It holds all watches of a socket.
+pub(super) const REQUEST_BYTES_MAX: usize = 2 << 20;
+const READ_BYTES: usize = 4096;
+const CRC_DIGITS: usize = 8;
+
+/// The receiving end.
+pub(super) struct Relay {
+    link: Link,
+    heard_at: Instant,
+    /// The source has been fresh, or has said `stale` before.
+    ends_if_stale: bool,
+    _counted: (SocketPermit, Counted),
+}
+
+enum Link {
+    Lines {
+        body: BodyDataStream,
+        /// The beginning of the next line, and the bytes after it that were not searched yet.
+        line: BytesMut,
+        unread: Bytes,
+    },
+    Socket(Box<WebSocketStream<TokioIo<Upgraded>>>),
+    Broken,
+}
+
+impl Relay {
+    /// Takes the leader's answer. Returns the UUID that it names, or its refusal.
+    pub(super) async fn accept(
+        gateway: &LiveGateway,
+        response: Response,
+    ) -> Result<(DatabaseId, Self), Failure> {
+        let Some(database) = header::parsed(response.headers(), headers::DATABASE) else {
+            return Err(refusal(response, "streams and live queries").await);
+        };
+        let _counted = (
+            gateway.sockets.take(SUBSCRIBER_BYTES)?,
+            Counted::new(&gateway.metrics.relays),
+        );
+        let link = if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let io = hyper::upgrade::on(response).await.map_err(|_| broken())?;
+            let config = WebSocketConfig::default()
+                .read_buffer_size(READ_BYTES)
+                .max_write_buffer_size(REQUEST_BYTES_MAX)
+                .max_frame_size(Some(MESSAGE_BYTES_MAX))
+                .max_message_size(Some(MESSAGE_BYTES_MAX));
+            let socket =
+                WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Client, Some(config));
+            Link::Socket(Box::new(socket.await))
+        } else {
+            Link::Lines {
+                body: response.into_body().into_data_stream(),
+                line: BytesMut::new(),
+                unread: Bytes::new(),
+            }
+        };
+        let heard_at = Instant::now();
+        Ok((
+            database,
+            Self {
+                link,
+                heard_at,
+                ends_if_stale: false,
+                _counted,
+            },
+        ))
+    }
+
+    /// Queues messages that the leader takes in one step. [`Self::next`] sends them, and reports a failure.
+    pub(super) fn send(&mut self, messages: &[ClientMessage]) {
+        let mut bytes = serde_json::to_vec(messages).expect("messages are plain data");
+        seal(&mut bytes, 0);
+        if let Link::Socket(socket) = &mut self.link
+            && socket.start_send_unpin(Frame::binary(bytes)).is_err()
+        {
+            self.link = Link::Broken;
+        }
+    }
+
+    /// Returns the next message, or `None` if it is not for the subscriber. It is cancel-safe.
+    pub(super) async fn next(&mut self) -> Result<Option<Message>, Failure> {
+        let silent = |_| Failure::unavailable(format!("the leader was silent for {SILENCE_MAX:?}"));
+        loop {
+            let read = timeout_at(self.heard_at + SILENCE_MAX, self.link.read());
+            let sealed = read.await.map_err(silent)??;
+            self.heard_at = Instant::now();
+            if let Some(sealed) = sealed {
+                return parse(unseal(sealed)?, &mut self.ends_if_stale);
+            }
+        }
+    }
+}
+
+impl Link {
+    /// Reads once. Returns a message if that has completed one.
+    async fn read(&mut self) -> Result<Option<Bytes>, Failure> {
+        match self {
+            Self::Lines { body, line, unread } => {
+                if unread.is_empty() {
+                    *unread = body.next().await.and_then(Result::ok).ok_or_else(broken)?;
+                }
+                let end = unread.iter().position(|byte| *byte == b'\n');
+                line.extend_from_slice(&unread[..end.unwrap_or(unread.len())]);
+                *unread = end.map_or_else(Bytes::new, |end| unread.slice(end + 1..));
+                if line.len() > MESSAGE_BYTES_MAX {
+                    let text = format!(
+                        "a change exceeds the {MESSAGE_BYTES_MAX} bytes that a node relays: ask the leader"
+                    );
+                    return Err(Failure::too_large(text));
+                }
+                Ok(end.map(|_| std::mem::take(line).freeze()))
+            }
+            Self::Socket(socket) => {
+                let frame = poll_fn(|cx| match socket.poll_flush_unpin(cx) {
+                    Poll::Ready(Err(_)) => Poll::Ready(None),
+                    Poll::Ready(Ok(())) | Poll::Pending => socket.poll_next_unpin(cx),
+                });
+                match frame.await {
+                    Some(Ok(Frame::Binary(sealed))) => Ok(Some(sealed)),
+                    Some(_) | None => Err(broken()),
+                }
+            }
+            Self::Broken => Err(broken()),
+        }
+    }
+}
+
+/// Reads as much of a message as the subscriber needs to resume after it.
+pub(super) fn parse(json: Bytes, ends_if_stale: &mut bool) -> Result<Option<Message>, Failure> {
+    #[derive(Deserialize)]
+    struct Outline {
+        r#type: String,
+        id: Option<u64>,
+        cursor: Option<Cursor>,
+        bookmark: Option<Cursor>,
+        stale: Option<IgnoredAny>,
+        #[serde(default)]
+        message: String,
+        #[serde(default)]
+        answers: Vec<Answer>,
+    }
+    #[derive(Deserialize)]
+    struct Answer {
+        id: u64,
+        etag: ETag,
+    }
+
+    if json.is_empty() {
+        return Ok(None);
+    }
+    let unreadable =
+        |error| Failure::unavailable(format!("a message of the leader cannot be read: {error}"));
+    let outline: Outline = serde_json::from_slice(&json).map_err(unreadable)?;
+    let cursor = || outline.cursor.or(outline.bookmark).ok_or_else(broken);
+    let is_lost = *ends_if_stale;
+    *ends_if_stale |= outline.stale.is_none();
+    Ok(Some(match outline.r#type.as_str() {
+        "changes" | "state" => Message::Data {
+            cursor: cursor()?,
+            etags: outline.answers.iter().map(|it| (it.id, it.etag)).collect(),
+            json,
+        },
+        "end" => Message::End(cursor()?),
+        "stale" if is_lost => return Err(Failure::unavailable(outline.message)),
+        "stale" => Message::Stale(outline.message),
+        "error" => {
+            let error: StreamError = serde_json::from_slice(&json).map_err(unreadable)?;
+            let Some(id) = outline.id else {
+                return Err(error.into());
+            };
+            Message::Error(Some(id), error.into())
+        }
+        _ => return Ok(None),
+    }))
+}
+
+/// Appends the CRC of the message that begins at `start`.
+pub(super) fn seal(bytes: &mut Vec<u8>, start: usize) {
+    let crc = crc_text(&bytes[start..]);
+    bytes.extend_from_slice(crc.as_bytes());
+}
+
+/// Checks and removes the CRC.
+pub(super) fn unseal(mut bytes: Bytes) -> Result<Bytes, Failure> {
+    let crc = bytes.split_off(bytes.len().saturating_sub(CRC_DIGITS));
+    if crc != crc_text(&bytes) {
+        return Err(Failure::unavailable(
+            "a message was damaged on its way from node to node",
+        ));
+    }
+    Ok(bytes)
+}
+
+fn crc_text(bytes: &[u8]) -> String {
+    format!("{:08x}", body_crc([bytes]))
+}

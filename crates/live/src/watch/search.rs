@@ -1,0 +1,419 @@
+//! Finds the source of a subscriber: this node's copy, or else the leader of the database.
+//!
+//! Each try is routed like any read, so it follows elections and moves. The first source names the database's UUID, and all
+//! later tries ask for that. So a subscriber never continues in another database that has taken the name.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::header::AUTHORIZATION;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Request};
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use tidemark_gateway::access::{Caller, Credential};
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_gateway::http::paths::{APPS, OWN, no_database};
+use tidemark_gateway::metrics::Route;
+use tidemark_gateway::usage;
+use tidemark_host::{Backoff, jitter};
+use tidemark_protocol::d1::malformed;
+use tidemark_protocol::failure_texts::is_suspension;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Region, RequestId, Right, Why};
+use tidemark_router::forwarder::{Outgoing, Upgrades};
+use tidemark_router::{Access, Attempt, Routable};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::relay::Relay;
+use crate::api::LiveGateway;
+
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A subscriber without a source is told so after this time. A move or an election is usually over by then.
+const STALE_AFTER: Duration = Duration::from_secs(2);
+/// It is told again as often as heartbeats would come.
+const STALE_INTERVAL: Duration = Duration::from_secs(15);
+/// A relayed subscriber tries this node again at most so often.
+const RETURN_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What a subscriber asks of a source.
+pub(super) trait Open: Send + Sync + 'static {
+    /// A source at this node.
+    type Local: Send;
+    /// The route on which it is asked for.
+    const ROUTE: Route;
+    /// Whether another node serves it over a WebSocket.
+    const UPGRADES: bool;
+
+    /// Returns `None` if this node cannot serve it.
+    fn open(
+        &self,
+        gateway: &LiveGateway,
+        database: DatabaseId,
+    ) -> impl Future<Output = Result<Option<Self::Local>, Failure>> + Send;
+
+    /// Returns the end of the URL at which another node serves it.
+    fn path(&self) -> String;
+}
+
+pub(super) enum Found<L> {
+    Here(L),
+    There(Box<Relay>),
+}
+
+/// The outcome of routing.
+enum Routed<L> {
+    Here(DatabaseId, L),
+    Answer(Response),
+}
+
+type Try<L> = BoxFuture<'static, Result<(DatabaseId, Found<L>), Failure>>;
+
+/// One subscriber's database, and its search for a source whenever it has none.
+pub(super) struct Search<O: Open> {
+    pub(super) gateway: Arc<LiveGateway>,
+    /// The name or UUID in the request.
+    name: String,
+    pub(super) uuid: Option<DatabaseId>,
+    /// The subscriber is another node, which does all further searching itself.
+    pub(super) is_for_node: bool,
+    /// The region of that node.
+    entry: Option<Region>,
+    /// When the source was found, or this node was last tried in its place.
+    tried_at: Instant,
+    /// When the source sent its first message.
+    works_since: Option<Instant>,
+    /// It outlasts sources that fail at once, so that those neither cause a busy loop nor hide the outage.
+    outage: Option<Box<Outage>>,
+    running: Option<Try<O::Local>>,
+}
+
+struct Outage {
+    reason: String,
+    stale_at: Instant,
+    backoff: Backoff,
+    /// This node has just handed the subscriber back, so the next try goes to the leader.
+    skips_copy: bool,
+}
+
+impl<O: Open> Search<O> {
+    pub(super) fn new(gateway: &Arc<LiveGateway>, name: String) -> Self {
+        Self {
+            gateway: Arc::clone(gateway),
+            name,
+            uuid: None,
+            is_for_node: false,
+            entry: None,
+            tried_at: Instant::now(),
+            works_since: None,
+            outage: None,
+            running: None,
+        }
+    }
+
+    /// Returns the UUID, or the name until that is known.
+    pub(super) fn database(&self) -> String {
+        self.uuid
+            .map_or_else(|| self.name.clone(), |uuid| uuid.to_string())
+    }
+
+    /// Counts what a source at this node has read and sent for the subscriber.
+    pub(super) fn count_usage(&self, rows: u64, bytes: usize) {
+        if let Some(uuid) = self.uuid {
+            self.gateway.guard.count_usage(
+                uuid,
+                self.entry.as_ref(),
+                &usage::sent(rows, bytes as u64),
+            );
+        }
+    }
+
+    /// Finds the first source, within the subscriber's request. The inner error tells another node where to ask instead.
+    pub(super) async fn first(
+        &mut self,
+        caller: &Caller<'_>,
+        wanted: &O,
+        credential: &Credential,
+        head: &Parts,
+    ) -> Result<Result<Found<O::Local>, Response>, Failure> {
+        let options = RequestOptions::read(&head.headers)?;
+        self.is_for_node = options.forwarded;
+        self.entry = self.gateway.entry_region(head);
+        let mut opening = Opening::new(&self.gateway, caller, &self.name, wanted, credential)?;
+        // Clients would not try again after 408.
+        let late = |mut failure: Failure| {
+            if failure.kind == FailureKind::Deadline {
+                failure.kind = FailureKind::Unavailable;
+            }
+            failure
+        };
+        match opening.route(&options).await.map_err(late)? {
+            Routed::Answer(pointer) if self.is_for_node => Ok(Err(pointer)),
+            routed @ (Routed::Here(..) | Routed::Answer(_)) => {
+                let (uuid, found) = routed.accept(&self.gateway, &options).await.map_err(late)?;
+                self.uuid = Some(uuid);
+                Ok(Ok(found))
+            }
+        }
+    }
+
+    /// Searches until there is a source. The inner error is the text of a `stale` message. It is cancel-safe.
+    pub(super) async fn next(
+        &mut self,
+        mut wanted: impl FnMut() -> (O, Credential),
+    ) -> Result<Result<Found<O::Local>, String>, Failure> {
+        loop {
+            let (database, is_first) = (self.database(), self.outage.is_none());
+            let outage = self.outage.get_or_insert_with(Outage::new);
+            let running = self.running.get_or_insert_with(|| {
+                let random = &*self.gateway.environment.random;
+                let pause = (!is_first).then(|| jitter(outage.backoff.pause(), random));
+                let skips_copy = std::mem::take(&mut outage.skips_copy);
+                Box::pin(try_once(
+                    Arc::clone(&self.gateway),
+                    database,
+                    wanted(),
+                    pause,
+                    skips_copy,
+                ))
+            });
+            let Ok(tried) = timeout_at(outage.stale_at, running).await else {
+                outage.stale_at = Instant::now() + STALE_INTERVAL;
+                return Ok(Err(format!(
+                    "this node has no source for the database: {}",
+                    outage.reason
+                )));
+            };
+            self.running = None;
+            match tried {
+                Ok((uuid, found)) => {
+                    (self.uuid, self.tried_at) = (Some(uuid), Instant::now());
+                    return Ok(Ok(found));
+                }
+                Err(failure) if failure.kind == FailureKind::Overloaded && self.uuid.is_none() => {
+                    return Err(failure);
+                }
+                Err(failure) if failure.kind.retryable() => outage.reason = failure.message,
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    /// Words the failure of a search whose token has had a source before. A right by name ends only with the database or its suspension.
+    pub(super) fn explain(&self, failure: Failure) -> Failure {
+        match self.uuid {
+            Some(_) if failure.kind == FailureKind::Forbidden && !is_suspension(&failure) => {
+                no_database(&self.name)
+            }
+            Some(_) | None => failure,
+        }
+    }
+
+    /// Gives up the search, because nothing needs a source now.
+    pub(super) fn cancel(&mut self) {
+        (self.running, self.outage) = (None, None);
+    }
+
+    /// Notes that the source has sent something for the subscriber.
+    pub(super) fn note_message(&mut self) {
+        let since = *self.works_since.get_or_insert_with(Instant::now);
+        if let Some(outage) = &mut self.outage {
+            // The message has ended the last `stale`.
+            outage.stale_at = outage.stale_at.min(since + STALE_AFTER);
+        }
+    }
+
+    /// Notes that the source has ended. Returns its failure unless another source may do better.
+    pub(super) fn lose(&mut self, failure: Failure, was_here: bool) -> Result<(), Failure> {
+        use FailureKind::{Damaged, NoDatabase, Unauthenticated, Unavailable};
+        // The database may have moved, and a relay may have used the token of a watch that has ended.
+        if self.is_for_node
+            || !matches!(
+                failure.kind,
+                Unavailable | Damaged | NoDatabase | Unauthenticated
+            )
+        {
+            return Err(failure);
+        }
+        self.gateway.metrics.sources_lost.inc();
+        if self
+            .works_since
+            .take()
+            .is_some_and(|since| since.elapsed() > STALE_AFTER)
+        {
+            self.outage = None;
+        }
+        let outage = self.outage.get_or_insert_with(Outage::new);
+        (outage.reason, outage.skips_copy) = (failure.message, was_here);
+        Ok(())
+    }
+
+    /// Returns the database if a relayed subscriber should try this node now. A replica without a copy counts it as a read.
+    pub(super) fn may_return(&mut self, is_due: bool) -> Option<DatabaseId> {
+        if !is_due && self.tried_at.elapsed() < RETURN_INTERVAL {
+            return None;
+        }
+        self.tried_at = Instant::now();
+        let (node, database) = (&self.gateway.names, self.database());
+        let held = node.resolve(&database);
+        if held.is_none() {
+            node.missed(&database);
+        }
+        held
+    }
+}
+
+impl Outage {
+    fn new() -> Box<Self> {
+        Box::new(Self {
+            reason: "no node has answered yet".to_owned(),
+            stale_at: Instant::now() + STALE_AFTER,
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+            skips_copy: false,
+        })
+    }
+}
+
+/// Returns the failure of a source at this node that has handed its subscriber back.
+pub(super) fn handed_back() -> Failure {
+    Failure::unavailable("the last copy cannot serve it any more")
+}
+
+async fn try_once<O: Open>(
+    gateway: Arc<LiveGateway>,
+    database: String,
+    (wanted, credential): (O, Credential),
+    pause: Option<Duration>,
+    skips_copy: bool,
+) -> Result<(DatabaseId, Found<O::Local>), Failure> {
+    if let Some(pause) = pause {
+        sleep(pause).await;
+    }
+    let options = RequestOptions::read(&HeaderMap::new())?;
+    // The subscriber's request is long over.
+    let caller = &gateway.caller_of(O::ROUTE, &credential);
+    let mut opening = Opening::new(&gateway, caller, &database, &wanted, &credential)?;
+    opening.skips_copy = skips_copy;
+    caller.check_token()?;
+    // On a socket, the token may have come in a message. A subscriber that knows the UUID has had its database.
+    if caller.template().is_some() && database.parse::<DatabaseId>().is_err() {
+        tidemark_gateway::templates::on_first_use(&gateway, caller, &opening.head).await?;
+    }
+    let routed = opening.route(&options).await;
+    caller.check_not_refused()?;
+    routed?.accept(&gateway, &options).await
+}
+
+/// One try, as a request that runs here or is forwarded.
+struct Opening<'o, O> {
+    gateway: &'o LiveGateway,
+    caller: &'o Caller<'o>,
+    database: &'o str,
+    wanted: &'o O,
+    head: Parts,
+    skips_copy: bool,
+}
+
+impl<'o, O: Open> Opening<'o, O> {
+    fn new(
+        gateway: &'o LiveGateway,
+        caller: &'o Caller<'o>,
+        database: &'o str,
+        wanted: &'o O,
+        credential: &Credential,
+    ) -> Result<Self, Failure> {
+        let mut request = Request::get(match credential.user() {
+            Some(user) => format!("{APPS}{}/live", user.app.name),
+            None => format!("{OWN}databases/{database}/{}", wanted.path()),
+        });
+        if let Some(token) = credential.token() {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        if O::UPGRADES {
+            request = request.extension(Upgrades);
+        }
+        let (head, ()) = request
+            .body(())
+            .map_err(|error| malformed(&error))?
+            .into_parts();
+        Ok(Self {
+            gateway,
+            caller,
+            database,
+            wanted,
+            head,
+            skips_copy: false,
+        })
+    }
+
+    fn route<'r>(
+        &'r mut self,
+        options: &'r RequestOptions,
+    ) -> BoxFuture<'r, Result<Routed<O::Local>, Failure>> {
+        Box::pin(
+            self.gateway
+                .route(self.caller, Some(self.database))
+                .run(self, options),
+        )
+    }
+}
+
+impl<O: Open> Routable for Opening<'_, O> {
+    type Output = Routed<O::Local>;
+    const HAS_CONTRACT: bool = false;
+
+    async fn run_here(
+        &mut self,
+        options: &RequestOptions,
+    ) -> Result<Attempt<Self::Output>, Failure> {
+        let caller = self.caller;
+        let Some(database) = caller.resolve(self.database, options) else {
+            caller.check_not_refused()?;
+            return Ok(Attempt::UnknownDatabase);
+        };
+        caller.check(database, Right::Read)?;
+        if std::mem::take(&mut self.skips_copy) && self.gateway.health.upstream().is_some() {
+            return Ok(Attempt::Forward(Why::Behind));
+        }
+        let opened = options.within_deadline(self.wanted.open(self.gateway, database));
+        Ok(match opened.await? {
+            Some(local) => Attempt::Done(Routed::Here(database, local)),
+            None => Attempt::Forward(Why::Behind),
+        })
+    }
+
+    fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
+        Outgoing::read(Cow::Borrowed(&self.head), id)
+    }
+
+    fn forwarded(&self, response: Response) -> Self::Output {
+        Routed::Answer(response)
+    }
+
+    fn needs_id(&self) -> bool {
+        false
+    }
+
+    fn suits_a_copy(&self, _: &RequestOptions) -> bool {
+        true
+    }
+}
+
+impl<L> Routed<L> {
+    async fn accept(
+        self,
+        gateway: &LiveGateway,
+        options: &RequestOptions,
+    ) -> Result<(DatabaseId, Found<L>), Failure> {
+        match self {
+            Self::Here(database, local) => Ok((database, Found::Here(local))),
+            Self::Answer(response) => {
+                let (database, relay) = options
+                    .within_deadline(Relay::accept(gateway, response))
+                    .await?;
+                Ok((database, Found::There(Box::new(relay))))
+            }
+        }
+    }
+}
