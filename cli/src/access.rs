@@ -1,4 +1,4 @@
-//! How a command connects to nodes: their URLs, the token that it presents, and the authorities that it trusts.
+//! How a command connects to nodes: their URLs, the token that it presents, and the certificate authorities that it trusts.
 //!
 //! Flags win over the environment, and both win over the saved connection. A saved token goes only to the saved URLs.
 
@@ -83,12 +83,12 @@ pub(crate) struct Nodes {
     pub(crate) access: Access,
 }
 
-/// The token and the authorities, read from their files.
+/// The token and the trusted CA certificates, read from their files.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
     token: Option<Secret>,
     roots: Option<Vec<u8>>,
-    /// Its token is presented if no other was given.
+    /// The saved connection, whose token is used if no other was given.
     saved: Option<SavedConnection>,
 }
 
@@ -122,7 +122,7 @@ impl NodeArgs {
         })
     }
 
-    /// Writes another command for the same nodes, for the user to copy. It never shows a token.
+    /// Formats another `tidemark` command for the same nodes, for the user to copy. It never shows a token.
     pub(crate) fn command_line(&self, words: &[&str]) -> String {
         let urls = self.urls.iter().map(|url| ["--url", url]);
         let files = [
@@ -159,7 +159,7 @@ fn given_or_saved(urls: &[String]) -> anyhow::Result<Option<Vec<String>>> {
 }
 
 impl Access {
-    /// Sets up a client that asks the node at `url`.
+    /// Returns a client builder for the node at `url`.
     pub(crate) fn client(&self, url: &str) -> ClientBuilder {
         let mut builder = Client::builder(url);
         if let Some(token) = self.token_for(url) {
@@ -171,7 +171,7 @@ impl Access {
         builder
     }
 
-    /// Returns the access with which all nodes of the cluster at `url` are asked.
+    /// Returns a copy that presents the token for `url` to every node, not only to the saved URLs.
     pub(crate) fn with_token_for(&self, url: &str) -> Self {
         let token = self.token_for(url).cloned();
         Self {
@@ -180,13 +180,13 @@ impl Access {
         }
     }
 
-    /// The URL may be one that a node has named, such as its leader's.
+    /// Returns the given token, or else the saved one if `url` is saved. `url` may come from a node's response.
     fn token_for(&self, url: &str) -> Option<&Secret> {
         let saved = self.saved.as_ref().filter(|saved| saved.is_for(url));
         self.token.as_ref().or_else(|| saved?.token.as_ref())
     }
 
-    /// Builds a client for one question to the node at `url`.
+    /// Builds a client that sends requests only to the node at `url`.
     pub(crate) fn node(&self, url: &str) -> anyhow::Result<NodeClient> {
         let builder = self.client(url).connect_wait(ANSWER_WAIT);
         Ok(builder.build_for_node(ANSWER_WAIT)?)
@@ -205,7 +205,7 @@ impl TokenArgs {
             .nodes_with_saved(urls, self.given()?, SavedConnection::get()?)
     }
 
-    /// Like [`Self::nodes`], for a command that asks each node. It first brings the saved voters up to date.
+    /// Like [`Self::nodes`], for a command that queries every node. It first updates the saved list of voters.
     pub(crate) async fn each_node(&self, urls: &[String]) -> anyhow::Result<Nodes> {
         let nodes = self.nodes(urls)?;
         let Some(saved) = nodes.access.saved.as_ref().filter(|_| urls.is_empty()) else {
@@ -232,7 +232,7 @@ impl TokenArgs {
 }
 
 impl TrustArgs {
-    /// Returns an access without a token, and ignores the saved connection.
+    /// Returns an `Access` without a token, and ignores the saved connection.
     pub(crate) fn anonymous(&self) -> anyhow::Result<Access> {
         self.access(None, None)
     }
@@ -255,7 +255,7 @@ impl TrustArgs {
             ([], None) => bail!("name a node with --url, or save one with `tidemark login URL`"),
             (urls, _) => urls.to_vec(),
         };
-        // A client presents one token to all of its nodes.
+        // A client sends one token to all of its nodes, so use the saved token only if every URL is saved.
         let saved = saved.filter(|saved| urls.iter().all(|url| saved.is_for(url)));
         let access = self.access(token, saved)?;
         Ok(Nodes { urls, access })
@@ -295,7 +295,7 @@ pub(crate) fn first_secret(
     }
 }
 
-/// Words the failure of a question to a node for the user.
+/// Turns a failed request to a node into an error message for the user.
 pub(crate) fn explain(node: &NodeClient, error: NodeError) -> anyhow::Error {
     let url = node.url();
     let context = match &error {
@@ -315,7 +315,7 @@ pub(crate) fn explain(node: &NodeClient, error: NodeError) -> anyhow::Error {
     anyhow::Error::new(error).context(context)
 }
 
-/// Advice for errors that only their words tell apart. They come from the TLS library and from earlier versions.
+/// Hints for errors that can only be recognized by their text: those of the TLS library and of earlier versions.
 const HINTS: [(&str, &str); 3] = [
     (
         "invalid peer certificate: UnknownIssuer",
@@ -428,7 +428,7 @@ mod tests {
         let path = directory.path().join("tokens");
         std::fs::write(&path, "# for the shop\nshop-token-1\nother-token\n").unwrap();
         let file = ["--token-file", path.to_str().unwrap()];
-        // The second may as well come from the environment.
+        // The file wins over `--token`, which may come from the environment.
         for line in [&file[..], &[&file[..], &["--token", "some-token"]].concat()] {
             let token = parse(line).access().unwrap().token.unwrap();
             assert_eq!(token.reveal(), "shop-token-1");

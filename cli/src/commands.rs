@@ -1,5 +1,5 @@
-//! The subcommands of the program, one module each. `transfer` has both `import` and `export`. `matching` serves those that
-//! take a pattern of names, and `every_node` those that ask all nodes.
+//! The subcommands of the program, one module each. `transfer` has both `import` and `export`. `matching` has helpers for commands
+//! that take a pattern of names, and `every_node` for commands that query all nodes.
 
 pub(crate) mod audit;
 pub(crate) mod cells;

@@ -149,7 +149,7 @@ fn grouped<'g>(mut command: Command, groups: impl IntoIterator<Item = &'g Group>
     for (heading, names) in &groups {
         for name in names.replace('*', &others).split(' ') {
             if let Some(id) = flag_id(&command, name).filter(|id| !placed.contains(id)) {
-                // This also moves the flag to the end, and headings appear in the order of their flags.
+                // `mut_arg` also moves the flag to the end, and headings appear in the order of their flags.
                 let place = |flag: Arg| flag.help_heading(*heading).display_order(placed.len());
                 command = command.mut_arg(&id, place);
                 placed.push(id);
@@ -190,7 +190,7 @@ mod tests {
             let help = program.try_get_matches_from(["tidemark", role, "--help"]);
             let help = help.unwrap_err().to_string();
             assert!(help.lines().count() <= 90, "{help}");
-            // A flag without a group would come before them.
+            // A flag without a group would be listed before "Most used".
             let first = help.split("\n\n").nth(2).unwrap();
             assert!(first.starts_with("Most used:"), "{help}");
             assert_eq!(first.lines().skip(1).count(), 5, "{help}");

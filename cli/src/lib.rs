@@ -104,7 +104,7 @@ enum Command {
     Completions(completions::Args),
 }
 
-/// Runs the program of this process's command line.
+/// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     tidemark_net::choose_cryptography();
     let parsed = CommandLine::from_arg_matches(&help::command().get_matches());
@@ -112,7 +112,7 @@ pub fn main() -> ExitCode {
     match run(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Logging may not have been started.
+            // Print directly, because logging may not have been started.
             note!("tidemark: {error:#}");
             if let Some(hint) = access::hint(&error) {
                 note!("{hint}");
@@ -162,7 +162,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Wan(args)) => wan::run(args).await,
         }
     });
-    // A read that is still running has no client left.
+    // Do not wait for blocking tasks: a read that is still running has no client left.
     runtime.shutdown_background();
     done
 }

@@ -41,7 +41,7 @@ fn commands(program: &str) -> Vec<Vec<String>> {
         let text = fs::read_to_string(page).unwrap().replace("\\\n", "");
         let examples = text.split("```console\n").skip(1);
         let lines = examples.flat_map(|rest| rest.split_once("\n```").unwrap().0.lines());
-        // Only a shell knows the value of a variable.
+        // Skip lines with variables, which only a shell can expand.
         let lines = lines.filter(|line| !line.contains("$PWD") && !line.contains("$BEFORE"));
         for arguments in lines.filter_map(|line| line.strip_prefix(program)) {
             // `shlex` drops comments, but knows no redirection.

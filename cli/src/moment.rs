@@ -23,7 +23,7 @@ pub(crate) fn parse(text: &str) -> Result<Moment, MomentError> {
     Ok(moment)
 }
 
-/// Writes a node's time as a local time, which [`parse`] takes.
+/// Formats a node's timestamp as a local time, in a form that [`parse`] accepts.
 pub(crate) fn local(time: &str) -> String {
     let Ok(parsed) = time.parse::<Timestamp>() else {
         return crate::terminal::escape(time);

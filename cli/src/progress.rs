@@ -1,4 +1,4 @@
-//! Shows that slow work goes on. The indicator appears on standard error, and only at a terminal.
+//! Progress bars and spinners. They appear on standard error, and only if it is a terminal.
 
 use std::io::IsTerminal as _;
 use std::sync::LazyLock;
@@ -17,16 +17,16 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(150);
 
 /// The indicators that are on the screen.
 static SHOWN: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
-/// An indicator stands for all work, so no further one is shown.
+/// Set while an indicator made with `alone` exists, which hides any new ones.
 static HAS_ONLY_ONE: AtomicBool = AtomicBool::new(false);
 
 /// A progress indicator. Dropping it removes it from the screen.
 #[derive(Debug, derive_more::Deref)]
 pub(crate) struct Progress {
-    /// It has the counters: `inc`, `set_position`, `set_length`, `wrap_read` and others.
+    /// The underlying bar, which provides `inc`, `set_position`, `set_length`, `wrap_read` and others.
     #[deref]
     bar: ProgressBar,
-    /// A thread draws, because the work may block. It ends when the sender is dropped.
+    /// The thread that draws the bar, since the work may block. It exits when the sender is dropped.
     drawing: Option<(Sender<()>, JoinHandle<()>)>,
     is_alone: bool,
 }

@@ -1,11 +1,11 @@
-//! `tidemark shell` runs SQL that is typed or piped in, and shows the rows and who served them.
+//! `tidemark shell` runs SQL that is typed or piped in, and shows the rows and which node served them.
 //!
 //! 1. [`run`] connects and opens a database.
 //! 2. Text comes from `--command`, from a terminal ([`editor`], whole statements), or from a pipe (lines,
 //!    until [`statement::is_complete`]).
-//! 3. [`Interpreter::submit`] does what it says. SQL runs on one connection, in the requests that [`statement_queue`] makes of it.
-//!    A [`dump`] is loaded as a whole.
-//! 4. The answer is written: rows as [`mode`] has them, the rest by [`render`].
+//! 3. [`Interpreter::submit`] executes the text. SQL runs on one connection, in the requests that [`statement_queue`] makes of it. A
+//!    [`dump`] is loaded as a whole.
+//! 4. The result is printed: rows by [`mode`], the rest by [`render`].
 //!
 //! At a terminal an error is shown and the next statement awaited; elsewhere the first one ends the
 //! program with exit code 1.
@@ -48,10 +48,10 @@ use crate::commands::transfer::Target;
 use crate::progress;
 use crate::terminal::{self, Out, note};
 
-/// How long the greeting waits for the node before the prompt comes without it.
+/// How long to wait for the node's status at startup, before showing the prompt without it.
 const GREETING_WAIT: Duration = Duration::from_secs(2);
 
-/// Bytes of a script that are read at once, if they are there.
+/// The size of the read buffer for a piped script.
 const PIPE_BYTES: usize = 256 << 10;
 
 /// The arguments of `tidemark shell`.
@@ -134,7 +134,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Ok(()) => Ok(()),
     };
     match outcome {
-        // The reader of the pipe has seen enough.
+        // A closed pipe (as with `| head`) is not an error.
         Err(error) if is_broken_pipe(&error) => Ok(()),
         outcome => outcome,
     }
@@ -248,9 +248,9 @@ async fn read_pipe(
             };
             let mut lines = Cow::Borrowed(line);
             if has_lone_cr(line) {
-                // `WholeExports` has taken these lines for one.
+                // Check for a truncated export again: `WholeExports` saw these CR-separated lines as one.
                 EndCheck::text(line.trim_end())?;
-                // The text before them may have begun a string.
+                // Include the earlier text when converting line endings, because it may have opened a string literal.
                 let all = format!("{text}{line}");
                 lines = with_line_feeds(&all)[text.len()..].to_owned().into();
                 line_end_warning(&lines).inspect(|warning| note!("{warning}"));
@@ -276,7 +276,7 @@ async fn read_pipe(
     }
 }
 
-/// Adds a line to `text`, and hands that over once it is whole statements or a dot command.
+/// Appends a line to `text`, and passes `text` to the interpreter once it is complete SQL or a dot command.
 async fn take_line(
     interpreter: &mut Interpreter,
     text: &mut String,

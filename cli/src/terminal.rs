@@ -1,7 +1,7 @@
-//! Prints text so that it cannot steer a terminal.
+//! Prints text so that it cannot inject terminal escape sequences.
 //!
-//! Cells, names and error messages may hold control characters, or characters that reorder a line. All commands
-//! therefore print through [`stdout`] and [`note!`], which spell them out. Data that goes to a pipe or a file stays as it is.
+//! Cells, names and error messages may hold control characters, or characters that reorder a line. All commands therefore print
+//! through [`stdout`] and [`note!`], which escape them. Data that goes to a pipe or a file stays as it is.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
@@ -28,14 +28,14 @@ pub(crate) const OUTPUT: Output = Output {
     note: print_note,
 };
 
-/// Whether a note is left out if it was printed before, and the notes that were printed while that was so.
+/// Whether duplicate notes are suppressed, and the notes that were printed while they were.
 static REPEATS: Mutex<(bool, BTreeSet<String>)> = Mutex::new((false, BTreeSet::new()));
 
 /// Ends [`each_note_once`] when it is dropped.
 #[derive(Debug)]
 pub(crate) struct EachNoteOnce(());
 
-/// Leaves out repeated notes, for work that would give the same ones for thousands of databases.
+/// Suppresses duplicate notes, for work that would print the same ones for thousands of databases.
 pub(crate) fn each_note_once() -> EachNoteOnce {
     REPEATS.lock().0 = true;
     EachNoteOnce(())
@@ -96,7 +96,7 @@ impl Write for Stdout {
     }
 }
 
-/// A writer that spells out control characters and invalid UTF-8. Tabs and line ends stay.
+/// A writer that escapes control characters and invalid UTF-8. Tabs and line ends stay.
 #[derive(Debug)]
 pub(crate) struct Escaping<W> {
     out: W,
@@ -151,7 +151,7 @@ fn push_escaped(out: &mut String, mut text: &str) {
     out.push_str(text);
 }
 
-/// Skips a line end of CSV, or a dimmed NULL. That is the only style that tables use.
+/// Skips a harmless control sequence: CSV's CRLF, or a dimmed NULL, which is the only styling in tables.
 fn skip_harmless(text: &str) -> Option<&str> {
     text.strip_prefix("\r\n").or_else(|| {
         let cell = text.strip_prefix("\x1b[2m")?.trim_start_matches(' ');
@@ -160,9 +160,9 @@ fn skip_harmless(text: &str) -> Option<&str> {
     })
 }
 
-/// Spells out all control characters but line breaks. The cells of a table need this before they are measured.
+/// Escapes all control characters but line breaks. The cells of a table need this before they are measured.
 ///
-/// Characters that reorder text are spelt out only if the table goes to a terminal. A document needs them.
+/// Bidirectional controls are escaped only if standard output is a terminal. A file should keep them.
 pub(crate) fn escape(text: &str) -> String {
     static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
     spell_out(text, |it| {
@@ -170,7 +170,7 @@ pub(crate) fn escape(text: &str) -> String {
     })
 }
 
-/// Spells out all that could steer a terminal, for a prompt or another text that must stay on one line.
+/// Escapes all control characters, including bidirectional ones, for text that must stay on one line.
 pub(crate) fn escape_line(text: &str) -> String {
     spell_out(text, |it| it.is_control() || reorders_text(it))
 }

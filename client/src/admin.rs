@@ -1,4 +1,4 @@
-//! Managing databases, and asking nodes about themselves.
+//! Database management and node status.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::client::{Client, path_segment};
 use crate::error::Error;
 use crate::transport::{Call, Effect, Reply};
 
-/// Databases asked for per page of a list.
+/// The page size when listing databases.
 const PAGE_LENGTH: u32 = 100;
 
 /// A database as the cluster describes it.
@@ -27,45 +27,45 @@ const PAGE_LENGTH: u32 = 100;
 #[serde(default)]
 #[non_exhaustive]
 pub struct DatabaseInfo {
-    /// Its identifier.
+    /// The database's identifier.
     pub uuid: String,
-    /// Its name.
+    /// The database's name.
     pub name: String,
-    /// When it was created: ISO 8601 with milliseconds and `Z`.
+    /// The creation time: ISO 8601 with milliseconds and `Z`.
     pub created_at: String,
-    /// Bytes of its file. A list leaves it out.
+    /// The file size in bytes. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_size: Option<u64>,
-    /// Its tables. A list leaves it out.
+    /// The number of tables. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub num_tables: Option<u64>,
-    /// The region in which it takes writes. A list has it only in a cluster of several cells.
+    /// The region in which the database takes writes. Lists include it only in a cluster of several cells.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub running_in_region: Option<String>,
-    /// Its cell, in a cluster of several.
+    /// The database's cell, in a cluster of several cells.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cell: Option<CellId>,
-    /// Whether replicas hold it. A list leaves it out.
+    /// Whether replicas hold the database. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_replication: Option<ReadReplication>,
-    /// The bytes that its file may grow to, if it has a limit of its own. A list leaves it out.
+    /// The maximum file size in bytes, if the database has its own limit. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
-    /// What tokens may do with it, if it is suspended. A list leaves it out.
+    /// What tokens may do while the database is suspended. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<DatabaseAccess>,
-    /// Where the data may lie.
+    /// The set of regions that the data must not leave.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jurisdiction: Option<String>,
-    /// Where its creator would have liked the primary.
+    /// The location that was requested for the primary at creation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_location_hint: Option<String>,
-    /// When it was deleted. Only [`Client::list_deleted_databases`] sets it.
+    /// The deletion time. Only [`Client::list_deleted_databases`] sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deleted_at: Option<String>,
 }
 
-/// A database to be made. A plain name is one too.
+/// The options for creating a database. A plain name converts into this type.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NewDatabase(CreateBody);
 
@@ -78,43 +78,43 @@ impl NewDatabase {
         })
     }
 
-    /// The region in which it should take writes. Without a cell there, the cluster chooses another, and the answer names it.
+    /// Sets the preferred region for writes. Without a cell there, the cluster chooses another, and the answer names it.
     #[must_use]
     pub fn location_hint(mut self, hint: impl Into<String>) -> Self {
         self.0.primary_location_hint = Some(hint.into());
         self
     }
 
-    /// The cell that must take it. This overrides the location hint.
+    /// Sets the cell in which to create the database. This overrides the location hint.
     #[must_use]
     pub fn cell(mut self, cell: CellId) -> Self {
         self.0.cell = Some(cell);
         self
     }
 
-    /// Where the data may lie.
+    /// Restricts the data to the regions of this jurisdiction.
     #[must_use]
     pub fn jurisdiction(mut self, jurisdiction: impl Into<String>) -> Self {
         self.0.jurisdiction = Some(jurisdiction.into());
         self
     }
 
-    /// Whether replicas hold it.
+    /// Sets whether replicas hold the database.
     #[must_use]
     pub fn replicated(mut self, replicated: bool) -> Self {
         self.0.read_replication = Some(replicated.into());
         self
     }
 
-    /// The bytes that its file may grow to, in place of its cell's default.
+    /// Sets the maximum file size in bytes, overriding the cell's default.
     #[must_use]
     pub fn size_limit(mut self, bytes: u64) -> Self {
         self.0.size_limit = Some(bytes);
         self
     }
 
-    /// The database, by name or UUID, that it begins as a copy of. It also gets that one's jurisdiction, and its size limit and
-    /// replication unless they are set here. The client's deadline then does not apply: the call waits while the leader makes progress.
+    /// Creates the database as a copy of `template`, a name or UUID. It inherits the jurisdiction, and the size limit and replication
+    /// unless they are set here. The client's deadline does not apply: the call waits while the leader makes progress.
     #[must_use]
     pub fn template(mut self, template: impl Into<String>) -> Self {
         self.0.template = Some(template.into());
@@ -129,7 +129,7 @@ impl<N: Into<String>> From<N> for NewDatabase {
 }
 
 impl Client {
-    /// Makes a database.
+    /// Creates a database.
     ///
     /// ```no_run
     /// # async fn example(client: tidemark_client::Client) -> Result<(), tidemark_client::Error> {
@@ -162,7 +162,7 @@ impl Client {
         Ok(made)
     }
 
-    /// Sets the bytes that a database's file may grow to. With `None`, the default of its cell holds again.
+    /// Sets a database's maximum file size in bytes. `None` restores the default of its cell.
     pub async fn set_size_limit(
         &self,
         name_or_uuid: &str,
@@ -181,7 +181,7 @@ impl Client {
         Ok(edited)
     }
 
-    /// Suspends a database, or ends that. It limits all tokens but those that may administer the database.
+    /// Suspends or resumes a database. Suspension limits all tokens except those that may administer the database.
     pub async fn set_access(
         &self,
         name_or_uuid: &str,
@@ -211,9 +211,8 @@ impl Client {
         self.call(&call).await?.result()
     }
 
-    /// Makes a database that begins with what `source`, a name or UUID, holds, or held at a moment. From then on the two are
-    /// independent. The client's deadline does not apply: the call waits while the leader makes progress.
-    /// It returns when the branch takes writes.
+    /// Creates a database from the current or a past state of `source`, a name or UUID. From then on the two are independent. The
+    /// client's deadline does not apply: the call waits while the leader makes progress. It returns when the branch takes writes.
     ///
     /// ```no_run
     /// # async fn example(client: tidemark_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -253,7 +252,7 @@ impl Client {
         Ok(undeleted.await?.0)
     }
 
-    /// Like [`Client::undelete_database`], and returns the node's warnings too. It has one if the database may lack its last
+    /// Like [`Client::undelete_database`], and returns the node's warnings too. The node warns if the database may lack its last
     /// writes, as when it was lost with its cell.
     pub async fn undelete_database_with_warnings(
         &self,
@@ -406,7 +405,7 @@ impl Client {
             .map(drop)
     }
 
-    /// Like [`Client::delete_database`], and returns the node's warnings. It has one if the deletion may be final, because the
+    /// Like [`Client::delete_database`], and returns the node's warnings. The node warns if the deletion may be final, because the
     /// history is off or a full disk has paused it.
     pub async fn delete_database_with_warnings(
         &self,
@@ -452,7 +451,7 @@ impl Client {
     }
 }
 
-/// Rewords the answer of a node that lacks a route. Its status alone would say that a database is missing.
+/// Rewords the error from a node too old to have the route. The HTTP status alone would suggest a missing database.
 pub(crate) fn if_too_old(error: Error, doing: &str) -> Error {
     if !matches!(error, Error::Failed { code: NO_ROUTE, .. }) {
         return error;

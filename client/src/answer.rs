@@ -1,4 +1,4 @@
-//! What comes back: rows, the server's account of the work, and the bookmark of the state.
+//! Query results: rows, execution metadata and the bookmark.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use tidemark_protocol::{Delivered, RequestId, Value};
 use crate::error::Error;
 use crate::row;
 
-/// The server's account of one statement: D1's `meta`.
+/// The execution metadata of one statement: D1's `meta`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Meta {
-    /// What served it: the server's build.
+    /// The build of the server that ran the statement.
     pub served_by: String,
-    /// Region of the node that ran it.
+    /// The region of the node that ran the statement.
     pub served_by_region: Option<String>,
-    /// Whether that node was the primary.
+    /// Whether the primary ran the statement.
     pub served_by_primary: bool,
     /// Time in SQLite, without the network. In JSON milliseconds, as D1 has it.
     #[serde(with = "milliseconds")]
@@ -53,7 +53,7 @@ mod milliseconds {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
         let ms = f64::deserialize(from)?;
-        // A strange duration is no reason to lose an answer.
+        // An invalid duration must not fail the whole response.
         Ok(Duration::try_from_secs_f64(ms / 1000.0).unwrap_or_default())
     }
 }
@@ -63,37 +63,36 @@ mod milliseconds {
 pub struct QueryResult<T> {
     /// The rows.
     pub rows: Vec<T>,
-    /// The server's account.
+    /// The execution metadata.
     pub meta: Meta,
     /// The state that was read or written.
     pub bookmark: Option<String>,
 }
 
-/// A statement that was run for its effect.
+/// The result of a statement that was run only for its effect.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Outcome {
-    /// The server's account. All zero and empty when an earlier try of the request had taken effect and
-    /// its answer was not kept.
+    /// The execution metadata. All zero and empty if an earlier attempt took effect and its response was not stored.
     pub meta: Meta,
     /// The state that was read or written.
     pub bookmark: Option<String>,
 }
 
-/// Rows of one statement as they are: columns in order, equal names included.
+/// The untyped rows of one statement. Columns are in order, including those with duplicate names.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct RawResult {
     /// Names of the columns. Empty for a statement without a result.
     pub columns: Vec<String>,
-    /// One value per column each.
+    /// The rows, each with one value per column.
     pub rows: Vec<Vec<Value>>,
-    /// The server's account.
+    /// The execution metadata.
     pub meta: Meta,
     /// The state that was read or written.
     pub bookmark: Option<String>,
 }
 
 impl RawResult {
-    /// The rows as `T`: a struct by column name, a tuple by place, anything else from the only column.
+    /// The rows as `T`: a struct by column name, a tuple by position, anything else from the only column.
     pub fn typed<T: DeserializeOwned>(self) -> Result<QueryResult<T>, Error> {
         let rows = self
             .rows
@@ -126,7 +125,7 @@ impl RawResult {
         self,
         column: &str,
     ) -> Result<Option<T>, Error> {
-        // The last of equal names, as in a row that is read by name.
+        // If column names repeat, the last wins, as when a row is read into a struct.
         let Some(index) = self.columns.iter().rposition(|name| name == column) else {
             return Err(Error::decode(format!(
                 "no column '{column}' among '{}'",
@@ -136,7 +135,7 @@ impl RawResult {
         let Some(mut values) = self.rows.into_iter().next() else {
             return Ok(None);
         };
-        // Rows were checked against the columns when the answer was read.
+        // The index is in bounds: row lengths were checked when the response was parsed.
         row::from_value(values.swap_remove(index))
             .map(Some)
             .map_err(|error| Error::decode(format!("row 0: column '{column}': {error}")))
@@ -147,21 +146,20 @@ impl RawResult {
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct Answers<R = RawResult> {
-    /// One result per statement. None at all when an earlier try of the same request had taken effect
-    /// and its answer was not kept, such as one that was too long.
+    /// One result per statement. Empty if an earlier attempt of the request took effect and its response was not stored, for example
+    /// because it was too large.
     pub results: Vec<R>,
     /// The state that was read or written.
     pub bookmark: Option<String>,
-    /// The node that ran it.
+    /// The node that ran the request.
     pub served_by: Option<ServedBy>,
-    /// Whether an earlier try of the same request had taken effect and this is its recorded answer, or
-    /// what is left of it.
+    /// Whether an earlier attempt took effect, and this is its stored response, which may lack the results.
     pub repeated: bool,
-    /// How long nodes waited, what the answer may miss, and why it was forwarded, if it was.
+    /// How long nodes waited, how stale the response may be, and why the request was forwarded, if it was.
     pub delivered: Delivered,
     /// The id the request was sent under.
     pub request: RequestId,
-    /// How many times it was sent.
+    /// How many times the request was sent.
     pub attempts: u32,
 }
 
@@ -180,7 +178,7 @@ impl Answers {
             .ok_or_else(|| Error::decode("the answer holds no result"))
     }
 
-    /// What became of the last statement, whatever it gave.
+    /// Returns the metadata and bookmark of the last statement, and discards its rows.
     pub(crate) fn into_outcome(self) -> Result<Outcome, Error> {
         if self.is_forgotten() {
             return Ok(Outcome {
@@ -192,7 +190,7 @@ impl Answers {
         Ok(Outcome { meta, bookmark })
     }
 
-    /// Whether the request is known to have taken effect, and nothing else is left of its answer.
+    /// Whether an earlier attempt took effect, but its results were not stored.
     fn is_forgotten(&self) -> bool {
         self.repeated && self.results.is_empty()
     }

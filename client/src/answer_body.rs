@@ -1,6 +1,6 @@
 //! The body of an answer, decompressed while it arrives.
 //!
-//! reqwest's own feature for this would also change every other reqwest client of the user's program.
+//! reqwest's own decompression feature would also change every other reqwest client of the user's program.
 
 use std::io::{self, Write as _};
 
@@ -31,12 +31,12 @@ impl AnswerBody {
         }
     }
 
-    /// Returns the length of the body as it is sent, if the head states it.
+    /// Returns the length of the body on the wire, if the headers state it.
     pub(crate) fn content_length(&self) -> Option<u64> {
         self.response.content_length()
     }
 
-    /// Returns the next piece, which is small however well it was compressed. Cancelling the call loses nothing.
+    /// Returns the next decompressed chunk, which is small whatever the compression ratio. Cancel-safe.
     pub(crate) async fn chunk(&mut self) -> io::Result<Option<Bytes>> {
         let Some(decoder) = &mut self.decoder else {
             return self.response.chunk().await.map_err(io::Error::other);

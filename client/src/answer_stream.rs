@@ -1,12 +1,11 @@
-//! Answers that are read while they arrive: of a long one only a part is ever held.
+//! Streaming responses, so that a large one need not be in memory at once.
 //!
-//! 1. The head of the answer and its first [`BEGINNING_BYTES`] come as any answer does, with retries. Most
-//!    answers are whole by then.
-//! 2. [`receive_rest`] brings the rest, in a task of its own, and no faster than it is read.
-//! 3. [`AnswerStream`] finds its way through the text: the results, the rows of each, and what is said after them.
+//! 1. The headers and the first [`BEGINNING_BYTES`] are received as usual, with retries. Most responses end there.
+//! 2. [`receive_rest`] receives the rest in its own task, no faster than the caller reads.
+//! 3. [`AnswerStream`] parses the JSON incrementally: the results, their rows, and the fields that follow.
 //!
-//! Trap: a node hangs up on a client that takes nothing for a while, and a person may look at one screen for long.
-//! So [`receive_rest`] takes in everything once the reader has stood still for [`SLOW`].
+//! Trap: a node disconnects a client that stops reading, and a user may stay on one screen of output for long.
+//! So [`receive_rest`] buffers all the rest once the reader has been idle for [`SLOW`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,12 +22,11 @@ use crate::answer_body::AnswerBody;
 use crate::error::Error;
 use crate::unread_rows::UnreadResult;
 
-/// What is read of an answer before its first row is given away: until then a try that breaks off is made again.
+/// Bytes buffered before the first row is returned. A response that is cut off within them is retried.
 pub(crate) const BEGINNING_BYTES: usize = 64 << 10;
-/// What is taken from the node ahead of the reader.
+/// The size of the read-ahead buffer.
 const AHEAD_BYTES: usize = 1 << 20;
-/// How long a reader may stand still before all that is left is taken from the node: well below the 30 s after which
-/// that hangs up.
+/// If the reader is idle this long, the rest of the response is buffered. Well below the node's timeout of 30 s.
 const SLOW: Duration = Duration::from_secs(5);
 
 /// An answer whose rows are read while they arrive.
@@ -53,29 +51,29 @@ const SLOW: Duration = Duration::from_secs(5);
 /// # }
 /// ```
 ///
-/// Once it is there the statements took effect. An answer that breaks off is an [`Error::Decode`].
+/// Once the stream is returned, the statements have taken effect. A truncated response is an [`Error::Decode`].
 #[derive(Debug)]
 pub struct AnswerStream {
     text: Text,
     section: Section,
-    /// The state of the current result.
+    /// The column names of the current result.
     columns: Vec<String>,
     meta: Meta,
     so_far: Answers<UnreadResult>,
-    /// An answer that was whole from the start has no text to be read.
+    /// Set if the stream wraps an already parsed response. `text` is then unused.
     whole: Option<Whole>,
 }
 
-/// What is left of an answer that was whole from the start.
+/// The unread part of an already parsed response.
 #[derive(Debug)]
 struct Whole {
-    /// The rows of the result in hand.
+    /// The rows of the current result.
     rows: Vec<Vec<Value>>,
     results: std::vec::IntoIter<RawResult>,
 }
 
 impl From<Answers> for AnswerStream {
-    /// Lets the same code read an answer that has arrived already, such as that of a [`Connection`](crate::Connection).
+    /// Makes a stream from a complete response, such as that of a [`Connection`](crate::Connection).
     fn from(answers: Answers) -> Self {
         let so_far = Answers {
             results: Vec::new(),
@@ -94,7 +92,7 @@ impl From<Answers> for AnswerStream {
     }
 }
 
-/// Where in the answer the next byte is.
+/// The parser's position in the response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Section {
     Beginning,
@@ -104,7 +102,7 @@ enum Section {
 }
 
 impl AnswerStream {
-    /// An answer that begins with `beginning`. `so_far` has what its head says.
+    /// Creates a stream whose body starts with `beginning`. `so_far` has the values from the headers.
     pub(crate) fn new(
         so_far: Answers<UnreadResult>,
         beginning: Bytes,
@@ -125,14 +123,13 @@ impl AnswerStream {
         }
     }
 
-    /// What is known by now: who answered, at which state, and the account of each result that was read to its end.
-    /// The results have no rows.
+    /// Returns the serving node, the bookmark, and the metadata of each result read so far. The results have no rows.
     pub fn so_far(&self) -> &Answers<UnreadResult> {
         &self.so_far
     }
 
-    /// Goes on to the next result and names its columns; a statement without a result has none. Skips what was not
-    /// read of the result before. `None` at the end of the answer.
+    /// Advances to the next result and returns its column names, which are empty for a statement without a result. Skips the unread
+    /// rows of the previous result. Returns `None` at the end of the response.
     pub async fn next_result(&mut self) -> Result<Option<Vec<String>>, Error> {
         if let Some(whole) = &mut self.whole {
             let Some(result) = whole.results.next() else {
@@ -149,7 +146,7 @@ impl AnswerStream {
         self.end_if_failed(next)
     }
 
-    /// The next rows of the result: those that have arrived, and at least one. None at its end.
+    /// Waits for at least one row of the current result, and returns all that have arrived. Empty at the result's end.
     pub async fn next_rows(&mut self) -> Result<Vec<Vec<Value>>, Error> {
         if let Some(whole) = &mut self.whole {
             return Ok(std::mem::take(&mut whole.rows));
@@ -193,7 +190,7 @@ impl AnswerStream {
         Ok(Some(self.columns.clone()))
     }
 
-    /// What is said of a statement, up to its rows or its end.
+    /// Parses a statement's JSON object up to its rows or its end.
     async fn read_statement(&mut self) -> Result<(), Error> {
         while let Some(name) = self.text.field().await? {
             match name.as_str() {
@@ -244,7 +241,7 @@ impl AnswerStream {
                     break;
                 }
                 self.text.here.advance(1);
-                // What is left of `results`, and then of the statement.
+                // Skip the remaining fields of `results`, then parse the rest of the statement's object.
                 while self.text.field().await?.is_some() {
                     self.text.value().await?;
                 }
@@ -281,15 +278,15 @@ fn no_result() -> Error {
     Error::decode("it has no results")
 }
 
-/// JSON that arrives in pieces, cut wherever the network cut it.
+/// An incremental reader of JSON that arrives in arbitrary chunks.
 #[derive(Debug)]
 struct Text {
-    /// What has arrived and was not read yet.
+    /// Bytes received but not yet consumed.
     here: BytesMut,
-    /// How much of the next value was looked at, none of which ends it.
+    /// Bytes of the next value that were scanned without finding its end.
     looked_at: usize,
     scan: Scan,
-    /// `None` if there is no more.
+    /// The remaining chunks. `None` if the whole body arrived at the start.
     rest: Option<Receiver<Result<Bytes, Error>>>,
 }
 
@@ -305,7 +302,7 @@ impl Text {
         Ok(())
     }
 
-    /// The byte that the next value, or the end of what holds it, begins with, if it is there.
+    /// Skips separators, and peeks at the first byte of the next value or closing bracket, if it has arrived.
     fn next(&mut self) -> Option<u8> {
         let is_between = |byte: &&u8| matches!(byte, b',' | b':') || byte.is_ascii_whitespace();
         if self.looked_at == 0 {
@@ -324,7 +321,7 @@ impl Text {
         }
     }
 
-    /// The next value, if all of it is there.
+    /// Takes the next value, if it has arrived completely.
     fn whole(&mut self) -> Option<Bytes> {
         let end = self.scan.end(&self.here[self.looked_at..]);
         let Some(end) = end else {
@@ -359,14 +356,14 @@ impl Text {
         Ok(())
     }
 
-    /// Leaves a list or an object, if this is its end.
+    /// Consumes a closing bracket if one is next. Returns whether it did.
     async fn closes(&mut self) -> Result<bool, Error> {
         let closes = matches!(self.first().await?, b']' | b'}');
         self.here.advance(usize::from(closes));
         Ok(closes)
     }
 
-    /// The name of the next field of an object. `None` behind the last.
+    /// The name of the next field of an object. `None` after the last.
     async fn field(&mut self) -> Result<Option<String>, Error> {
         if self.closes().await? {
             return Ok(None);
@@ -381,12 +378,12 @@ struct Scan {
     /// Objects and lists that are open.
     depth: usize,
     is_in_text: bool,
-    /// Whether the byte before was a backslash that counts.
+    /// Whether the previous byte began an escape sequence.
     is_escaped: bool,
 }
 
 impl Scan {
-    /// Where the value ends that goes on here, if it does.
+    /// Continues the scan. Returns the offset in `piece` at which the value ends, if it does.
     fn end(&mut self, piece: &[u8]) -> Option<usize> {
         for (at, byte) in piece.iter().enumerate() {
             if self.is_in_text {
@@ -406,7 +403,7 @@ impl Scan {
             match byte {
                 b'"' => self.is_in_text = true,
                 b'[' | b'{' => self.depth += 1,
-                // Behind a number or a word.
+                // The end of a number, `true`, `false` or `null`.
                 b']' | b'}' | b',' if self.depth == 0 => return Some(at),
                 b']' | b'}' => {
                     self.depth -= 1;
@@ -421,7 +418,7 @@ impl Scan {
     }
 }
 
-/// Brings the rest of an answer, at most `left` bytes. Each piece may take `wait`.
+/// Spawns a task that receives the rest of a response, at most `left` bytes. `wait` is the timeout for each chunk.
 pub(crate) fn receive_rest(
     response: AnswerBody,
     left: usize,

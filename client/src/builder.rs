@@ -23,17 +23,17 @@ use crate::tls;
 pub const ACCOUNT_DEFAULT: &str = "tidemark";
 /// How long one node may take to accept a connection.
 pub const CONNECT_WAIT_DEFAULT: Duration = Duration::from_secs(2);
-/// First wait before another try.
+/// The initial retry delay.
 pub const BACKOFF_MIN_DEFAULT: Duration = Duration::from_millis(20);
-/// Longest wait before another try, unless the server asks for a longer one.
+/// The maximum retry delay, unless the server requests a longer one.
 pub const BACKOFF_MAX_DEFAULT: Duration = Duration::from_secs(1);
-/// Bytes of one answer: above the server's own default bound, so that it stops only a server that is not a node.
+/// The maximum response size. It exceeds the server's default limit, so it only guards against other servers.
 pub const ANSWER_BYTES_MAX_DEFAULT: usize = 128 << 20;
 /// The time between two rounds of discovery, for a client that asks the nearest node.
 pub const LOOK_EVERY_DEFAULT: Duration = Duration::from_secs(10);
-/// More frequent rounds would flood the nodes.
+/// The minimum discovery interval. A shorter one would overload the nodes.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(100);
-/// Idle connections are given up before a server or a balancer in between is likely to.
+/// The idle timeout of pooled connections, shorter than a server's or load balancer's is likely to be.
 const POOL_IDLE: Duration = Duration::from_secs(30);
 
 /// Which kind of client is built.
@@ -61,13 +61,13 @@ pub struct ClientBuilder {
     clock: Arc<dyn Clock>,
     nearest: bool,
     look_every: Duration,
-    /// PEM. `None`: those of the system.
+    /// The trusted root certificates in PEM. `None` uses the system's.
     #[cfg(feature = "tls")]
     root_certificates: Option<Vec<u8>>,
 }
 
 impl Client {
-    /// Sets up a client that asks the node at `url`, such as `http://127.0.0.1:8787`.
+    /// Sets up a client for the node at `url`, such as `http://127.0.0.1:8787`.
     pub fn builder(url: impl Into<String>) -> ClientBuilder {
         ClientBuilder::new(url.into())
     }
@@ -94,19 +94,17 @@ impl ClientBuilder {
         }
     }
 
-    /// Another node to ask when the ones before it cannot be reached.
+    /// Adds a fallback node, used when the earlier ones are unreachable.
     pub fn url(mut self, url: impl Into<String>) -> Self {
         self.urls.push(url.into());
         self
     }
 
-    /// Asks the nearest healthy node of the cluster, whichever was given. Default: nodes are asked in the order in
-    /// which they were given, and no others.
+    /// Sends requests to the nearest healthy node of the cluster. Default: only the given nodes are used, in order.
     ///
-    /// The client learns the others from those given, probes a few of them every [`Self::look_every`] while it is
-    /// in use, beside its requests, and turns to the nearest. A node that fails is left at once, and for longer if
-    /// it fails again. The first requests go to the node that was given first: [`Client::look_around`] waits for
-    /// the first look.
+    /// The client discovers the other nodes from the given ones. While in use, it probes a few in the background every
+    /// [`Self::look_every`], and switches to the nearest. A failed node is avoided at once, and for longer if it fails again. Early
+    /// requests go to the first given node: [`Client::look_around`] waits for the first discovery round.
     ///
     /// A node's `--advertise` says where clients reach it. The client sends its token to a discovered address only after a probe
     /// has confirmed the node and its cluster. It sends the token unencrypted only if one of the given URLs is `http://`.
@@ -115,7 +113,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Time between two looks at the cluster, give or take a quarter, with [`Self::nearest`]. Default 10 s.
+    /// Sets the discovery interval for [`Self::nearest`]. Jitter varies it by up to 25%. Default 10 s.
     pub fn look_every(mut self, time: Duration) -> Self {
         self.look_every = time;
         self
@@ -127,8 +125,7 @@ impl ClientBuilder {
         self
     }
 
-    /// The authorities to trust, in PEM, and no others: for a cluster that has its own. Default: those of the system. Needs the
-    /// feature `tls`.
+    /// Trusts only these root certificates (PEM), for a private CA. Default: the system's. Needs the feature `tls`.
     #[cfg(feature = "tls")]
     pub fn root_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.root_certificates = Some(pem.into());
@@ -141,34 +138,33 @@ impl ClientBuilder {
         self
     }
 
-    /// How long a request may take, retries included, unless it says otherwise. Default 10 s.
+    /// How long a request may take, retries included, unless the request overrides it. Default 10 s.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// How long one node may take to accept a connection before the next is asked. Default 2 s.
+    /// How long one node may take to accept a connection before the next is tried. Default 2 s.
     pub fn connect_wait(mut self, wait: Duration) -> Self {
         self.connect_wait = wait;
         self
     }
 
-    /// What a replica does that has not reached a session's bookmark in time, unless a request says
-    /// otherwise. Default: the server's, which is to ask the primary.
+    /// Sets what a replica does if it does not reach a session's bookmark in time. A request can override this. Default: the
+    /// server's, which is to forward to the primary.
     pub fn on_miss(mut self, rule: OnMiss) -> Self {
         self.on_miss = Some(rule);
         self
     }
 
-    /// Shortest and longest wait before another try. Waits double from one to the other, with jitter.
-    /// Default 20 ms to 1 s.
+    /// Sets the minimum and maximum retry delay. The delay doubles, with jitter. Default 20 ms to 1 s.
     pub fn backoff(mut self, min: Duration, max: Duration) -> Self {
         self.backoff_min = min;
         self.backoff_max = max;
         self
     }
 
-    /// Bytes of the longest answer to take. Default 128 MiB.
+    /// Sets the maximum response size in bytes. Default 128 MiB.
     pub fn answer_bytes_max(mut self, bytes: usize) -> Self {
         self.answer_bytes_max = bytes;
         self
@@ -186,7 +182,7 @@ impl ClientBuilder {
         self
     }
 
-    /// The client. Nothing is sent. Every fault of the settings is reported at once.
+    /// Builds the client without sending anything. One error lists all invalid settings.
     pub fn build(self) -> Result<Client, Error> {
         self.build_with(Route::ToCluster)
     }
@@ -261,9 +257,9 @@ impl ClientBuilder {
                 .connect_timeout(self.connect_wait)
                 .pool_idle_timeout(POOL_IDLE)
                 .tcp_nodelay(true)
-                // With HTTP/2, retries and health checks would share the connection that has gone silent.
+                // With HTTP/2, retries and health checks would reuse a stalled connection.
                 .http1_only()
-                // A node never redirects; following one would carry the token to a stranger.
+                // A node never redirects, and following a redirect could leak the token.
                 .redirect(Policy::none())
                 .user_agent(concat!("tidemark-client/", env!("CARGO_PKG_VERSION")));
             match route {
@@ -310,7 +306,7 @@ impl ClientBuilder {
     }
 }
 
-/// `url` without a trailing slash, if it can be asked.
+/// Validates `url` as a node's base URL, and returns it without a trailing slash.
 pub(crate) fn base_url(url: &str) -> Result<String, String> {
     let parsed = Url::parse(url)
         .map_err(|error| format!("'{url}' is not a URL such as https://host:port: {error}"))?;

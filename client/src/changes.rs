@@ -1,8 +1,8 @@
 //! The stream of changed rows.
 //!
-//! It reads JSON lines, and only when it is polled. Its cursor moves when a whole line has been read, and each new connection
-//! asks for what follows that cursor. So a cut at any byte gives no gap and no double. A node cuts off a consumer that does not
-//! poll; that is one more reconnect.
+//! The stream reads JSON lines, and only when polled. Its cursor advances after each whole line, and each new connection resumes from
+//! that cursor. So a disconnect at any byte causes no gap and no duplicate. If a node disconnects a consumer that does not poll, the
+//! stream reconnects as usual.
 
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -155,7 +155,7 @@ impl<C: DeserializeOwned + Send + 'static> IntoFuture for Changes<C> {
 
 /// The changes of a database, each once and in order, from whichever node answers.
 ///
-/// It ends only at [`Changes::until`], or after an error that another try cannot mend.
+/// It ends only at [`Changes::until`], or after a non-retryable error.
 #[must_use = "a stream does nothing until it is polled"]
 #[derive(derive_more::Debug)]
 #[debug("ChangeStream {{ .. }}")]
@@ -178,7 +178,7 @@ impl<C> Stream for ChangeStream<C> {
 
 /// Reads the row or the key of a [`Change`] into a type.
 pub trait TypedRow {
-    /// Returns the row as `T`: a struct by column name, a tuple by place, anything else from the only column.
+    /// Returns the row as `T`: a struct by column name, a tuple by position, anything else from the only column.
     fn typed<T: DeserializeOwned>(&self) -> Result<T, Error>;
 }
 
@@ -192,7 +192,7 @@ impl TypedRow for Row {
 struct Reader {
     target: Target,
     path: String,
-    /// Its `since` is the cursor of the last item.
+    /// The request to reconnect with. Its `since` is the cursor of the last item.
     request: ChangesRequest,
     reconnect: Reconnect,
     lines: Option<Lines>,
@@ -231,7 +231,7 @@ impl Reader {
             Message::Changes(event) => {
                 let before = std::mem::replace(&mut self.request.since, event.cursor.into());
                 let has_moved = before != self.request.since;
-                // A stale node only confirms where the stream resumes.
+                // Skip a stale node's message that only confirms the current cursor.
                 if event.stale.is_some() && self.has_begun && !has_moved && event.changes.is_empty()
                 {
                     return Ok(None);
@@ -247,7 +247,7 @@ impl Reader {
                     false => ChangeEvent::Changes(event),
                 })
             }
-            // The stream has no beginning yet, and a later "now" would skip changes.
+            // Return no item before a cursor is known: `Since::Now` would resolve later, and skip changes.
             Message::Stale { message } if self.request.since == Since::Now => {
                 self.disconnect(Break::stale(&message))?;
                 None
@@ -304,7 +304,7 @@ fn call(target: &Target, path: &str, request: &ChangesRequest) -> Call {
     call
 }
 
-/// Reads the type first. serde would copy a tagged message whole, and could not give a change as raw JSON.
+/// Parses a message, reading its type first. serde would buffer a tagged enum, and could not return a change as raw JSON.
 fn parse<C: DeserializeOwned>(line: &[u8]) -> serde_json::Result<Message<C>> {
     #[derive(Deserialize)]
     struct Head {
@@ -319,7 +319,7 @@ fn parse<C: DeserializeOwned>(line: &[u8]) -> serde_json::Result<Message<C>> {
     }
 }
 
-/// The whole lines of a body.
+/// Splits a response body into lines.
 struct Lines {
     response: Response,
     arrived: BytesMut,

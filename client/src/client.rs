@@ -1,4 +1,4 @@
-//! The client: the nodes of a cluster, and how to speak to them.
+//! The client and its connection settings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub struct Client {
     settings: Arc<Settings>,
 }
 
-/// What a [`crate::ClientBuilder`] has checked.
+/// The settings validated by a [`crate::ClientBuilder`].
 pub(crate) struct Settings {
     pub(crate) http: reqwest::Client,
     pub(crate) nodes: Nodes,
@@ -121,7 +121,7 @@ impl Client {
     }
 }
 
-/// `name` as one segment of a path. What a database can be called needs no escaping.
+/// Validates `name` as a URL path segment. Valid database names need no escaping.
 pub(crate) fn path_segment(name: &str) -> Result<&str, Error> {
     let shaped = !name.is_empty()
         && name

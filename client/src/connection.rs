@@ -1,7 +1,7 @@
-//! Connections: statements that share what SQLite keeps per connection.
+//! Connections: statements that share SQLite's per-connection state.
 //!
-//! A connection is a Hrana stream. Its baton carries the settings and names the open transaction, so any node can
-//! continue it.
+//! A connection is a Hrana stream. Its baton (continuation token) carries the settings and names the open transaction, so any node
+//! can continue it.
 //!
 //! Invariant: a statement that was meant for a transaction never runs outside of it. If the client cannot tell what a
 //! request did to the transaction, it refuses all statements until [`Connection::roll_back`].
@@ -21,10 +21,10 @@ use crate::session::Session;
 use crate::target::{Target, answers};
 use crate::transport::Reply;
 
-/// The pause before the client asks again for an outcome that the node did not know.
+/// The delay before retrying a request whose outcome the node reported as unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A connection to a database, as SQLite has them.
+/// A connection to a database, like a SQLite connection.
 ///
 /// Settings, `last_insert_rowid()` and `changes()` last from one statement to the next. `BEGIN` opens a transaction that
 /// stays open, with the time limits of a [`Transaction`](crate::Transaction). Dropping the connection rolls it back.
@@ -44,7 +44,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Connection {
     target: Target,
-    /// The baton for the next request. A new connection has none.
+    /// The token that continues the Hrana stream in the next request. A new connection has none.
     baton: Option<String>,
     state: TransactionState,
 }
@@ -56,11 +56,11 @@ pub enum TransactionState {
     Autocommit,
     /// A transaction is open.
     Open,
-    /// The node took the transaction away, or an answer was lost. Statements fail until [`Connection::roll_back`].
+    /// The node aborted the transaction, or a response was lost. Statements fail until [`Connection::roll_back`].
     Lost,
 }
 
-/// How far the statements of [`Connection::run`] came.
+/// The results of [`Connection::run`], up to the first failed statement.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct Progress {
@@ -70,7 +70,7 @@ pub struct Progress {
     pub error: Option<Error>,
 }
 
-/// An answer, and the connection as it leaves it.
+/// A response, and the state of the connection after it.
 struct Answer {
     progress: Progress,
     baton: Option<String>,
@@ -124,7 +124,7 @@ impl Connection {
         self.send(request, steps.map(step).collect()).await
     }
 
-    /// Rolls back the transaction, also one that is lost.
+    /// Rolls back the transaction, even if it is lost.
     pub async fn roll_back(&mut self) -> Result<(), Error> {
         let request = self.target.client().new_request_id();
         let step = json!({ "stmt": hrana::statement("ROLLBACK", &[]) });
@@ -135,7 +135,7 @@ impl Connection {
     async fn send(&mut self, request: RequestId, steps: Vec<Json>) -> Result<Progress, Error> {
         let before = self.state;
         if before == TransactionState::Open {
-            // This stands if the caller stops waiting.
+            // If this future is cancelled, the state must remain `Lost`.
             self.state = TransactionState::Lost;
         }
         let answer = self.settle(request, steps).await.inspect_err(|error| {
@@ -147,7 +147,7 @@ impl Connection {
         Ok(answer.progress)
     }
 
-    /// Sends the request again while the node does not know the outcome of a statement. Each statement counts once.
+    /// Sends the request, and retries while a statement's outcome is unknown. Each statement takes effect at most once.
     async fn settle(&self, request: RequestId, steps: Vec<Json>) -> Result<Answer, Error> {
         let count = steps.len();
         let requests = [
@@ -169,7 +169,7 @@ impl Connection {
             let Ok(Ok(again)) = tokio::time::timeout_at(until, asking).await else {
                 break;
             };
-            // Only a success settles the doubt.
+            // Only a success resolves an unknown outcome.
             if again.progress.answers.results.len() > best.progress.answers.results.len() {
                 best = again;
             } else if again.progress.error.as_ref().and_then(Error::kind) == Some(FailureKind::Sql)
@@ -177,7 +177,7 @@ impl Connection {
                 break;
             }
         }
-        // A failed statement says nothing about the try of an earlier call.
+        // A failed statement does not prove that an earlier call with this request id had no effect.
         match &best.progress.error {
             None => tries.settle(),
             Some(error) if error.may_have_happened() => {}

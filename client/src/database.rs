@@ -13,15 +13,15 @@ use crate::target::Target;
 
 /// A database.
 ///
-/// Requests made on it directly belong to no session: the primary answers them, whichever node is
-/// asked, as D1 answers plain queries. For reads at the nearest replica open a [`Session`].
+/// Requests made on it directly belong to no session: the primary answers them, whichever node receives them, as D1 answers plain
+/// queries. For reads at the nearest replica open a [`Session`].
 #[derive(Clone, Debug)]
 pub struct Database {
     target: Target,
 }
 
 impl Client {
-    /// The database of this name or UUID. Nothing is sent: whether it exists shows at the first query.
+    /// Returns a handle to a database. Nothing is sent, so a missing database fails only at the first query.
     pub fn database(&self, name_or_uuid: impl Into<String>) -> Database {
         Database::new(Target::new(self.clone(), name_or_uuid.into()))
     }
@@ -32,7 +32,7 @@ impl Database {
         Self { target }
     }
 
-    /// The name or UUID it was asked for by.
+    /// The name or UUID that this handle was created with.
     pub fn name(&self) -> &str {
         self.target.database()
     }
@@ -47,8 +47,8 @@ impl Database {
         Connection::new(self.target.clone())
     }
 
-    /// Asks for the changes after a cursor, a bookmark or a moment, from now on, or with all rows first. The node that is
-    /// asked serves them, also a replica.
+    /// Requests the changes after a cursor, a bookmark or a moment, from now on, or with all rows first. The node that receives the
+    /// request serves it, even a replica.
     pub fn changes(&self, since: impl Into<Since>) -> Changes {
         Changes::new(self.target.clone(), since.into())
     }

@@ -3,7 +3,7 @@
 //! 1. A request finds that a round is due, and starts it in the background. An idle client discovers nothing.
 //! 2. The round probes a few nodes at once, each with two `GET /ready`. The shorter counts as the round trip, since the first may
 //!    have opened the connection. No token is sent.
-//! 3. The client switches to the nearest fit node, if that is clearly nearer.
+//! 3. The client switches to the nearest healthy node, if that is clearly nearer.
 //! 4. Some rounds ask that node for the cluster's map. If the map has a new node, steps 2 and 3 repeat.
 //!
 //! Only one round runs at a time, and each of its requests has a deadline. A failed probe affects only the rank of its node.
@@ -28,7 +28,7 @@ use crate::transport::Reply;
 
 /// How long a probe may take, with both requests and a connection. A node across the world needs half of this.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
-/// How long the map may take, and the deadline that the node is given. It may have to ask the leader.
+/// The timeout for fetching the cluster map, and the deadline sent to the node, which may have to query the leader.
 const MAP_WAIT: Duration = Duration::from_secs(2);
 const MAP_DEADLINE_HEADER: &str = "1500ms";
 
@@ -49,12 +49,12 @@ impl Client {
         self.known_nodes()
     }
 
-    /// The nodes that the client knows of, the best to ask first. Nothing is sent.
+    /// Returns the known nodes in order of preference. Nothing is sent.
     pub fn known_nodes(&self) -> Vec<KnownNode> {
         self.nodes().known()
     }
 
-    /// Starts a round in the background, if one is due and none is running.
+    /// Starts a discovery round in the background, if one is due and none is running.
     pub(crate) fn discover_if_due(&self) {
         let Nodes::Nearest(nearest) = self.nodes() else {
             return;
@@ -66,7 +66,7 @@ impl Client {
             return;
         }
         let client = self.clone();
-        // The task ends by its deadlines, or with the runtime.
+        // The task can be detached: each of its requests has a timeout.
         tokio::spawn(async move {
             if let Nodes::Nearest(nearest) = client.nodes() {
                 client.discover(nearest).await;
@@ -99,7 +99,7 @@ impl Client {
         }
     }
 
-    /// Probes some of the nodes, and turns to the nearest.
+    /// Probes some of the nodes, and switches to the nearest.
     async fn probe_some(&self, nearest: &Nearest) {
         let urls = nearest.selection().probes(Instant::now());
         let mut probes = JoinSet::new();

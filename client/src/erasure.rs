@@ -1,4 +1,4 @@
-//! Erasing a database with all its past.
+//! Erasing a database with all its history.
 
 use reqwest::Method;
 use tidemark_protocol::contract::DEADLINE_MAX;
@@ -26,8 +26,8 @@ impl Client {
     /// say what becomes of them. The token must administer all databases.
     ///
     /// It returns when every cell has recorded the erasure. Nodes and backups then remove the files by themselves, and
-    /// [`NodeClient::remove_remains`](crate::NodeClient::remove_remains) says what a node has left. After a failure, call it again
-    /// with the UUID, because the name may have passed to another database.
+    /// [`NodeClient::remove_remains`](crate::NodeClient::remove_remains) reports what is left on a node. After a failure, call it
+    /// again with the UUID, because the name may have passed to another database.
     ///
     /// ```no_run
     /// # async fn example(client: tidemark_client::Client) -> Result<(), tidemark_client::Error> {

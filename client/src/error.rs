@@ -1,48 +1,47 @@
-//! How a request ends that did not succeed: by what the caller may conclude.
+//! Request errors, classified by whether the request took effect.
 
 use std::time::Duration;
 
 use tidemark_protocol::{FailureKind, RequestId};
 
-/// Why there is no answer.
+/// Why a request returned no result.
 ///
-/// The variants follow what happened to the database: [`Error::Failed`] and [`Error::Config`] promise
-/// that nothing did, [`Error::Decode`] that the request took effect, and [`Error::Unknown`] is honest
-/// about not knowing. Retries inside the deadline have already been made.
+/// With [`Error::Failed`] and [`Error::Config`] the request had no effect. With [`Error::Decode`] it took effect, and with
+/// [`Error::Unknown`] it may have. The client has already retried within the deadline.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Nothing happened.
+    /// The request had no effect.
     #[error("{message} (code {code})")]
     Failed {
-        /// What the caller can do about it.
+        /// The category of the error, which determines how to handle it.
         kind: FailureKind,
         /// What went wrong. For SQL errors SQLite's own text.
         message: String,
         /// D1's error code, or one of Tidemark's own (79xx).
         code: u32,
-        /// How long the server asks to wait before another try.
+        /// The retry delay that the server requests.
         retry_after: Option<Duration>,
     },
-    /// It may have happened: contact was lost after the request had been sent.
+    /// The request may have taken effect: contact was lost after it was sent.
     ///
     /// Sending it again under the same id (see [`crate::Query::request_id`]) is safe for ten minutes: if it did
     /// happen, the recorded answer is repeated. Later, the same client returns this error without sending it.
     #[error("outcome of request {request} is unknown: {reason}")]
     Unknown {
-        /// The id to send it again with.
+        /// The request id to retry with.
         request: RequestId,
         /// How contact was lost.
         reason: String,
     },
-    /// It succeeded, but the answer cannot be read, or not as the type that was asked for; or it took
-    /// effect at an earlier try, and the server has not kept the rows of that.
+    /// The request succeeded, but its response cannot be decoded as the requested type. Also returned if an earlier attempt took
+    /// effect and the server did not store its rows.
     #[error("answer cannot be read: {reason}")]
     Decode {
-        /// What does not fit.
+        /// Why decoding failed.
         reason: String,
     },
-    /// The client, or this request, is set up in a way that cannot work. Nothing was sent.
+    /// The configuration of the client or of this request is invalid. Nothing was sent.
     #[error("{reason}")]
     Config {
         /// What is wrong, with the value.

@@ -29,7 +29,7 @@ pub(crate) fn body(baton: Option<&str>, requests: &[Json]) -> Bytes {
 
 /// Closes a stream in the background, which rolls back its transaction.
 pub(crate) fn close_later(target: &Target, baton: &str) {
-    // Without a runtime the server notices by itself, a little later.
+    // Without a runtime, leave the transaction to the server's timeout.
     let Ok(runtime) = Handle::try_current() else {
         return;
     };
@@ -53,7 +53,7 @@ fn argument(value: &Value) -> Json {
     match value {
         Value::Null => json!({ "type": "null" }),
         Value::Integer(integer) => json!({ "type": "integer", "value": integer.to_string() }),
-        // SQLite knows no NaN: it stores NULL.
+        // SQLite stores NaN as NULL.
         Value::Real(real) if real.is_nan() => json!({ "type": "null" }),
         Value::Real(real) => json!({ "type": "float", "value": real }),
         Value::Text(text) => json!({ "type": "text", "value": text }),
@@ -96,7 +96,7 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    /// The refusal of a statement whose transaction has ended.
+    /// The error for a statement whose transaction has ended.
     pub(crate) fn closed() -> Self {
         Self {
             message: "an earlier statement has ended the transaction; begin a new one".to_owned(),
@@ -113,7 +113,7 @@ impl Refusal {
         )
     }
 
-    /// The refusal as the error of `request`, with this text.
+    /// Converts to the client's error for `request`, with `text` as the message.
     pub(crate) fn error(&self, request: RequestId, text: String) -> Error {
         let kind = match self.code.as_str() {
             "OUTCOME_UNKNOWN" => {
@@ -163,7 +163,7 @@ pub(crate) struct TypedResult {
     rows_written: u64,
     #[serde(default)]
     query_duration_ms: f64,
-    /// D1's account of the statement, which a node may add.
+    /// D1's execution metadata, which a node may add.
     pub(crate) meta: Option<Meta>,
 }
 
@@ -175,7 +175,7 @@ struct Column {
 #[derive(Deserialize)]
 struct Typed {
     r#type: String,
-    /// As it is written: an infinity is a number too large for most readers.
+    /// Raw JSON, because infinity is written as a number too large for most parsers.
     value: Option<Box<RawValue>>,
     base64: Option<String>,
 }

@@ -1,7 +1,6 @@
-//! The requests that may have run, and how long ago. A retry that the cluster might take for a new request is not sent.
+//! Tracks the age of requests with an unknown outcome, so that no retry is sent too late for the cluster to deduplicate it.
 //!
-//! The monotonic clock stands still while the machine sleeps, and the wall clock can be set back. So the one that has advanced
-//! more counts.
+//! The monotonic clock stops while the machine sleeps, and the wall clock can be set back. So ages use whichever advanced more.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 
-/// The requests that a client keeps for its caller's own retries. The older half goes when there are more.
+/// The most requests that are tracked for the caller's own retries. At this limit the older half is evicted.
 const COUNT_MAX: usize = 100_000;
 
 /// A reading of both clocks.
@@ -35,7 +34,7 @@ struct Age {
     node_ahead_ms: u64,
 }
 
-/// The requests of one client whose calls have ended in doubt, or were dropped.
+/// One client's requests whose calls ended with an unknown outcome, or were cancelled.
 pub(crate) struct InDoubt {
     clock: Arc<dyn Clock>,
     requests: Mutex<HashMap<RequestId, Age>>,
@@ -47,7 +46,7 @@ impl InDoubt {
         Self { clock, requests }
     }
 
-    /// Continues the earlier tries of a request, if it had any.
+    /// Returns the attempt tracker of a request, which includes the attempts of earlier calls.
     pub(crate) fn tries(&self, request: RequestId) -> Tries<'_> {
         Tries {
             all: self,
@@ -65,7 +64,7 @@ impl InDoubt {
     }
 }
 
-/// The tries of one request. Each counts as one that may have run, until it is known not to.
+/// Tracks the attempts of one request. Each is assumed to have possibly run, until shown otherwise.
 pub(crate) struct Tries<'c> {
     all: &'c InDoubt,
     request: RequestId,
@@ -75,7 +74,7 @@ pub(crate) struct Tries<'c> {
 }
 
 impl Tries<'_> {
-    /// Begins a try, and returns its age if it is a retry. Fails if it is too late for one.
+    /// Begins an attempt. For a retry, returns the age of the first attempt, or fails if that is too old.
     pub(crate) fn begin(&mut self) -> Result<Option<Retry>, Error> {
         let now = self.all.now();
         self.is_retry = self.first.is_some();
@@ -102,7 +101,7 @@ impl Tries<'_> {
         }))
     }
 
-    /// Dates later retries by the node's clock, if its answer has that. Returns whether it has.
+    /// Records the node's clock offset, for timestamping later retries. Returns whether the response had the clock header.
     pub(crate) fn note_clock(&mut self, headers: &HeaderMap) -> bool {
         let node_ms = headers
             .get(CLOCK)
@@ -113,7 +112,7 @@ impl Tries<'_> {
         node_ms.is_some()
     }
 
-    /// Notes that the last try had no effect. That says nothing about earlier ones.
+    /// Records that the last attempt had no effect. Earlier attempts may still have run.
     pub(crate) fn note_no_effect(&mut self) {
         if !self.is_retry {
             self.first = None;

@@ -1,4 +1,4 @@
-//! The Rust client of Tidemark: sessions that thread bookmarks by themselves.
+//! The Rust client of Tidemark: sessions that pass bookmarks along automatically.
 //!
 //! Tidemark keeps one primary and many replicas of each SQLite database. A [`Session`] lets any replica
 //! answer and still reads its own writes: each answer names the state it was read from as a *bookmark*,
@@ -38,7 +38,7 @@
 //! is `Into<`[`Value`]`>` can be bound; rows come back as any type that serde can deserialize, or as
 //! [`Value`]s from [`Query::raw`].
 //!
-//! # What an error says
+//! # Errors
 //!
 //! ```no_run
 //! # async fn example(session: tidemark_client::Session) {
@@ -57,11 +57,10 @@
 //!
 //! # Retries
 //!
-//! Every request has an id, the same at each try, and the primary counts it once. So the client tries
-//! again by itself, until the deadline, when no connection could be made, when a node is overloaded or
-//! unavailable, when a replica is behind, and even when contact was lost after sending. Between tries it
-//! waits with growing, jittered pauses and at least as long as the server asks. With several node URLs
-//! it turns to the next, at once where that can help, and away from a node that gives no sign of life.
+//! Every request has an id, the same in each attempt, and the primary deduplicates by it. So the client retries, until the deadline,
+//! when no connection could be made, when a node is overloaded or unavailable, when a replica is behind, and even when contact was
+//! lost after sending. Between tries it waits with growing, jittered pauses and at least as long as the server asks. With several
+//! node URLs it fails over to the next, at once where that can help, and abandons an unresponsive node.
 //!
 //! # The nearest node
 //!
@@ -78,9 +77,9 @@
 //! ```
 //!
 //! With [`ClientBuilder::nearest`] the client starts from the given URLs. It learns which nodes the cluster has, measures how far
-//! they are, and asks the nearest that is healthy. It turns to the next when that fails, and comes back once it answers again.
-//! Sessions keep what they promise meanwhile, as their bookmark goes along. An address that leads nowhere, or to a different
-//! node, is not used and gets no token.
+//! they are, and uses the nearest healthy one. It fails over to the next, and switches back once the nearest recovers. Sessions keep
+//! their guarantees, because each request carries the bookmark. An address that leads nowhere, or to a different node, is not used
+//! and gets no token.
 //!
 //! # Changes and live queries
 //!

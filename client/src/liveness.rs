@@ -1,8 +1,8 @@
-//! Whether a node that takes its time still lives.
+//! Distinguishes a slow node from a dead one.
 //!
 //! A machine that loses its power or network closes no connections. A request to it would hang until its deadline, although other
-//! nodes could answer. So the client checks the health of a silent node beside the request. It keeps waiting if the node answers
-//! that check, or if it refuses the connection: such a node is stopping, and finishes its requests.
+//! nodes could answer. So the client checks the health of a silent node during the request. It keeps waiting if the node answers that
+//! check, or if it refuses the connection: such a node is stopping, and finishes its requests.
 
 use std::error::Error as _;
 use std::io;
@@ -20,8 +20,8 @@ const SILENCE: Duration = Duration::from_millis(500);
 const HEALTH_WAIT: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Resolves when the node gives no sign of life. With no other node to turn to, that takes minutes, so it only ends a
-    /// call that has no deadline.
+    /// Resolves when a health check gets no response. If there is no node to fail over to, the timeouts are minutes long, and only
+    /// end calls without a deadline.
     pub(crate) async fn until_dead(&self, node: &NodeUrl) {
         let (silence, wait) = match self.nodes().count() {
             ..2 => (DEADLINE_MAX, DEADLINE_MAX),
@@ -38,8 +38,8 @@ impl Client {
     }
 }
 
-/// Whether nothing came back. A refused connection is a sign of life of the machine: were the process gone as
-/// well, the connection that the request went out on would have broken.
+/// Whether the health check got no response at all. A refused connection shows that the machine is up. If the process had died, the
+/// pending request's connection would have broken.
 fn is_silence(error: &reqwest::Error) -> bool {
     let mut cause = error.source();
     while let Some(error) = cause {

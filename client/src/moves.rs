@@ -11,11 +11,11 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::transport::Effect;
 
-/// The pause between two questions about a move doubles from the first to the second.
+/// The interval for polling a move doubles from `POLL_MIN` to `POLL_MAX`.
 const POLL_MIN: Duration = Duration::from_millis(20);
 const POLL_MAX: Duration = Duration::from_millis(500);
 
-/// Where a database should move. A plain text is a region.
+/// The destination of a move. A string converts to a region.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum MoveTo {
@@ -32,8 +32,8 @@ impl<R: Into<String>> From<R> for MoveTo {
 }
 
 impl Client {
-    /// Begins to move a database, unless it is there or on its way there. The cluster finishes the move without the client.
-    /// The database stays in use, and keeps its name, UUID and bookmarks.
+    /// Begins to move a database, unless it is already at or moving to `to`. The cluster finishes the move without the client. The
+    /// database stays in use, and keeps its name, UUID and bookmarks.
     ///
     /// ```no_run
     /// # async fn example(client: tidemark_client::Client) -> Result<(), tidemark_client::Error> {
@@ -112,7 +112,7 @@ impl Client {
                             obstacle = status.reason;
                         }
                     },
-                    // A move outlasts the outage of a cell.
+                    // Keep polling: a move survives a cell's outage.
                     Err(error) if error.kind().is_some_and(FailureKind::retryable) => {
                         obstacle = Some(error.to_string());
                     }

@@ -50,13 +50,13 @@ pub struct NodeClient {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The request was not sent, because it cannot work or is a retry that comes too late.
+    /// The request was not sent, because it is invalid or is a retry that comes too late.
     #[error(transparent)]
     Invalid(#[from] Error),
-    /// No answer began. The request may have taken effect, unless no connection was made.
+    /// No response arrived. The request may have taken effect, unless no connection was made.
     #[error(transparent)]
     Unanswered(Cause),
-    /// The answer broke off. The request may have taken effect.
+    /// The response was truncated. The request may have taken effect.
     #[error(transparent)]
     Broken(Cause),
     /// The answer has a status outside 2xx.
@@ -96,7 +96,7 @@ pub struct Rejection {
 /// Selects entries of the audit trail.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditQuery {
-    /// The number of entries at most. The newest are returned.
+    /// The maximum number of entries. The newest are returned.
     pub limit: usize,
     /// Only entries about this database are returned, given by name or UUID.
     pub database: Option<String>,
@@ -145,7 +145,7 @@ impl NodeClient {
         .await
     }
 
-    /// Measures for 1 to 20 seconds what each database costs this node, and returns up to `limit` that cost most.
+    /// Measures each database's load on this node for 1 to 20 seconds, and returns the top `limit` databases.
     pub async fn measure_load(
         &self,
         seconds: u8,
@@ -161,23 +161,23 @@ impl NodeClient {
         result(self.post(REVOKED_PATH, token)).await
     }
 
-    /// Returns what the node has counted on the first day that has any usage, from a day such as `2026-12-31` on.
+    /// Returns the node's usage counters for the first day with usage on or after `since`, a date such as `2026-12-31`.
     pub async fn usage(&self, since: Option<&str>) -> Result<UsageOfDay, NodeError> {
         let query = since.map(|day| format!("?since={day}")).unwrap_or_default();
         result(self.request(Method::GET, &format!("{USAGE_PATH}{query}"))).await
     }
 
-    /// Has the node remove what it still has of an erased database, and returns what is left there and in its backup.
+    /// Makes the node remove its remaining data of an erased database. Returns what is left on the node and in its backup.
     pub async fn remove_remains(&self, erasure: &Erasure) -> Result<Remains, NodeError> {
         result(self.post(REMAINS_PATH, erasure)).await
     }
 
-    /// Returns the replicas that have ever connected to the cluster, also those that are away now.
+    /// Returns the replicas that have ever connected to the cluster, including disconnected ones.
     pub async fn known_replicas(&self) -> Result<Vec<KnownReplica>, NodeError> {
         result(self.request(Method::GET, REPLICAS_PATH)).await
     }
 
-    /// Has the cluster forget a replica that has left for good. Returns those that it still knows.
+    /// Unregisters a replica that has left permanently. Returns the remaining replicas.
     pub async fn forget_replica(&self, node: NodeId) -> Result<Vec<KnownReplica>, NodeError> {
         result(self.request(Method::DELETE, &format!("{REPLICAS_PATH}/{node}"))).await
     }

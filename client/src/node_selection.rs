@@ -1,19 +1,19 @@
-//! Decides which node to ask. This module uses no network and no clock; `discovery` reports what it finds here.
+//! Selects the node for requests. This module uses no network and no clock; `discovery` reports what it finds here.
 //!
 //! A node is *fit* if it answered its last probe, the leader lists it, and it has not just failed. A node that the user gave is
 //! fit before its first probe. The client asks the fit node with the shortest smoothed round trip.
 //!
 //! - A node that fails is avoided at once, for a time that doubles with each failure in a row. After that it competes again as
 //!   soon as it answers.
-//! - A healthy node is left only for one that is clearly nearer, so two nodes at the same distance do not alternate.
+//! - The client switches from a healthy node only to one that is clearly nearer, so two nodes at the same distance do not alternate.
 //! - A *round* of discovery is due at regular times, and when an avoided node may be tried again. It probes a bounded number of
 //!   nodes: the current one, the nearest, and the others in rotation. An address that has never answered is probed once per map.
 //!
 //! In a cluster of several cells the nearest node is still the best, since it forwards straight to the database's leader. But:
 //!
 //! - Among equally near nodes a replica wins. It can hold the databases of far cells, and a voter cannot.
-//! - A node that answers with a failure is avoided for that database only. The cause may be a far cell that is away, and the
-//!   writes of the cell next door must not take a detour for that.
+//! - A node that answers with a failure is avoided for that database only. The cause may be a remote cell that is down, and writes to
+//!   a nearby cell must not be rerouted because of that.
 //!
 //! An address on the cluster's map may be valid only in another network. The client sends a request there only after a probe has
 //! confirmed the node and its cluster, and stops as soon as a probe finds a different one.
@@ -27,38 +27,38 @@ use tidemark_protocol::node::Role;
 use tidemark_protocol::{ClusterId, NodeId, Region};
 use tokio::time::Instant;
 
-/// The number of candidates at most. The given nodes are kept, and then the first ones on the map.
+/// The maximum number of candidates. Configured nodes are kept first, then the first nodes of the cluster map.
 const CANDIDATES_MAX: usize = 64;
 /// The number of nodes that one round probes, at most.
 const PROBES_MAX: usize = 8;
 /// This many of the probes go to the best nodes.
 const NEAREST_PROBED: usize = 3;
-/// A new measurement counts for a third, so a longer route takes effect in about the third round.
+/// A new round-trip sample has weight 1/3 in the moving average, so a slower route shows after about three rounds.
 const SMOOTHING: u32 = 3;
-/// A node is left for one whose round trip is shorter by this part, and by this time.
+/// The client switches only to a node whose round trip is shorter both by 1/`NEARER_PART` and by `NEARER_BY`.
 const NEARER_PART: u32 = 5;
 const NEARER_BY: Duration = Duration::from_millis(1);
-/// A node is avoided for this many single databases at most.
+/// The maximum number of per-database penalties on one node.
 const DATABASES_AVOIDED_MAX: usize = 256;
-/// The rounds from one map to the next. While a node is missing from the map, every round fetches it.
+/// Discovery rounds between two fetches of the cluster map. While the map lacks a known node, every round fetches it.
 const ROUNDS_PER_MAP: u32 = 6;
-/// A failed node is avoided for this fraction of the time between rounds. That doubles, up to `PENALTY_MAX_ROUNDS` rounds.
+/// A failed node is avoided for the discovery interval divided by this. The time doubles up to `PENALTY_MAX_ROUNDS` intervals.
 const FIRST_PENALTY_PART: u32 = 10;
 const PENALTY_MAX_ROUNDS: u32 = 6;
-/// Two rounds are at least this fraction of the usual time apart.
+/// The minimum gap between discovery rounds is the usual interval divided by this.
 const CLOSEST_ROUNDS_PART: u32 = 20;
 
-/// Base URL of a node, as it is asked.
+/// The base URL of a node.
 pub(crate) type NodeUrl = Arc<str>;
 
 /// The nodes of a cluster as a client sees them.
 #[derive(Debug)]
 pub(crate) struct NodeSelection {
-    /// The time between two rounds.
+    /// The interval between discovery rounds.
     every: Duration,
-    /// There is at least one candidate. The given ones come first.
+    /// Never empty. The configured nodes come first.
     pub(crate) candidates: Vec<Candidate>,
-    /// Index of the one to ask.
+    /// The index of the candidate that receives requests.
     current: usize,
     cluster: Option<ClusterId>,
     has_cells: bool,
@@ -72,7 +72,7 @@ pub(crate) struct NodeSelection {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Candidate {
     pub(crate) url: NodeUrl,
-    /// Whether the user gave this address. Otherwise it comes from the map.
+    /// Whether the user configured this address. Otherwise it comes from the cluster map.
     pub(crate) given: bool,
     /// The node at this address, according to the map or else to the node itself.
     pub(crate) node: Option<NodeId>,
@@ -80,9 +80,9 @@ pub(crate) struct Candidate {
     pub(crate) role: Option<Role>,
     /// The smoothed round trip. It is `None` if the address never answered, or a different node did.
     pub(crate) round_trip: Option<Duration>,
-    /// Whether the node answered its last probe. For a given node, this starts as true.
+    /// Whether the node answered its last probe. For a configured node, this starts as true.
     pub(crate) answers: bool,
-    /// Whether the leader has it on its map: a replica that lost its primary goes stale.
+    /// Whether the leader's cluster map lists the node. An unlisted replica is disconnected, and goes stale.
     pub(crate) listed: bool,
     probed: Option<Instant>,
     penalty: Penalty,
@@ -90,7 +90,7 @@ pub(crate) struct Candidate {
     database_penalties: BTreeMap<String, Penalty>,
 }
 
-/// The failures in a row, and the time until which they keep a node from being asked.
+/// A node's consecutive failures, and the time until which it is avoided.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Penalty {
     failures: u32,
@@ -157,7 +157,7 @@ impl Candidate {
         self.role == Some(Role::Replica)
     }
 
-    /// Whether it was given, or is known to be the node that the map says it is.
+    /// Whether the address was configured, or a probe has verified that it belongs to the node in the cluster map.
     fn is_known(&self) -> bool {
         self.given || self.round_trip.is_some()
     }
@@ -172,8 +172,8 @@ impl Candidate {
         never && self.probed.is_some_and(|probed| now < probed + pause)
     }
 
-    /// Ranks the node; lower is better. Fit nodes come first, then those that may soon be fit again. Near comes before far, and
-    /// far before unknown.
+    /// Ranks the node; lower is better. Healthy nodes come first, then those whose penalty ends soonest. Ties go to the shorter round
+    /// trip, with unmeasured nodes last.
     fn rank(&self, now: Instant) -> impl Ord + use<> {
         let left = self.penalty.end(now);
         let far = self.round_trip.unwrap_or(Duration::MAX);
@@ -201,12 +201,12 @@ impl NodeSelection {
         }
     }
 
-    /// The node to ask now.
+    /// The node that currently receives requests.
     pub(crate) fn current(&self) -> &NodeUrl {
         &self.candidates[self.current].url
     }
 
-    /// Returns the node to ask about a database: the current one, unless that has just failed at it and another has not.
+    /// Returns the node to use for `database`: the current node, or the best healthy other if that one just failed for it.
     pub(crate) fn current_for(&self, database: &str, now: Instant) -> &NodeUrl {
         let current = &self.candidates[self.current];
         if !current.is_avoided_for(database, now) {
@@ -258,7 +258,7 @@ impl NodeSelection {
             penalties.retain(|_, other| Some(other.until) != first_end);
         }
         penalties.insert(database.to_owned(), penalty);
-        // The next round shows whether the node itself is at fault.
+        // Run discovery earlier, to find out whether the node itself is at fault.
         self.round_due = self.round_due.map(|due| due.min(until));
     }
 
@@ -326,7 +326,7 @@ impl NodeSelection {
         probed.collect()
     }
 
-    /// Adds the nodes of a map. `url_of` returns the base URL of a node that may be asked. Returns whether a node is new.
+    /// Adds the nodes of a cluster map, and returns whether any is new. `url_of` returns a base URL if it may be used.
     pub(crate) fn apply_map(
         &mut self,
         map: &ClusterMap,
@@ -365,7 +365,7 @@ impl NodeSelection {
             candidate.region = Some(known.region.clone());
             candidate.role = Some(known.role);
         }
-        // Only the leader knows all nodes.
+        // Only the leader's map lists all nodes.
         if map.complete {
             for candidate in &mut self.candidates {
                 let is_it = |node: NodeId| map.nodes.iter().any(|known| known.node == node);
@@ -383,7 +383,7 @@ impl NodeSelection {
         }
     }
 
-    /// If there are too many candidates, forgets one that is not among the first on the map: a silent one, or the farthest.
+    /// At `CANDIDATES_MAX`, evicts an unreachable or else the farthest candidate that is not among the first in the map.
     fn make_room(&mut self, map: &ClusterMap) {
         if self.candidates.len() < CANDIDATES_MAX {
             return;
@@ -465,7 +465,7 @@ impl NodeSelection {
         }
     }
 
-    /// Index of the node that would be best to ask.
+    /// Returns the index of the best candidate.
     fn best(&self, now: Instant) -> Option<usize> {
         let known = (0..self.candidates.len()).filter(|at| self.candidates[*at].is_known());
         let rank = |at: &usize| self.candidates[*at].rank(now);
@@ -476,7 +476,7 @@ impl NodeSelection {
         else {
             return Some(nearest);
         };
-        // This is half the margin at which the replica is left again, so the two do not alternate.
+        // Half the margin for switching away from the replica, so that the selection does not flap.
         let as_near = near + NEARER_BY.max(near / NEARER_PART) / 2;
         let replicas = known.filter(|at| {
             let other = &self.candidates[*at];
@@ -494,7 +494,7 @@ impl NodeSelection {
     }
 }
 
-/// Three quarters of `time` to five quarters.
+/// Scales `time` by a factor from 0.75 to 1.25.
 fn jittered(time: Duration, jitter: f64) -> Duration {
     time.mul_f64(0.75 + jitter.clamp(0.0, 1.0) / 2.0)
 }

@@ -1,4 +1,4 @@
-//! The nodes that a client may ask, and which of them it asks now.
+//! The nodes that a client may use, and the currently selected one.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,53 +13,53 @@ use crate::node_selection::{Candidate, NodeSelection, NodeUrl};
 
 /// How the client chooses a node.
 pub(crate) enum Nodes {
-    /// The client asks the nodes in the given order.
+    /// The client tries the nodes in the given order.
     InOrder {
         /// There is at least one URL.
         urls: Vec<NodeUrl>,
-        /// The index of the node to ask. It advances when that node fails.
+        /// The index of the selected node. It advances when that node fails.
         preferred: AtomicUsize,
     },
-    /// The client asks the nearest node.
+    /// The client uses the nearest node.
     Nearest(Nearest),
 }
 
-/// The state of a client that asks the nearest node.
+/// The state of a client that uses the nearest node.
 pub(crate) struct Nearest {
-    /// This is held for a few comparisons, and never across an await.
+    /// Locked only briefly, and never across an await.
     selection: Mutex<NodeSelection>,
     /// A round of discovery holds this lock.
     pub(crate) round_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Whether discovered nodes may be asked without encryption. They may if a given node is.
+    /// Whether discovered nodes may be contacted without TLS. True if a configured URL is `http://`.
     pub(crate) plain: bool,
 }
 
 /// How a node failed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault<'a> {
-    /// The node, or the leader behind it, has too much to do.
+    /// The node, or the leader that it forwards to, is overloaded.
     Overloaded,
-    /// The node answered a request about this database with another failure.
+    /// The node returned an error other than overload for a request to this database.
     Refused(&'a str),
     /// No answer came.
     Silent,
 }
 
-/// A node that a client knows of, as it sees it.
+/// The client's view of one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct KnownNode {
-    /// Its base URL.
+    /// The node's base URL.
     pub url: String,
-    /// Its region, if known.
+    /// The node's region, if known.
     pub region: Option<String>,
-    /// Its role, if known.
+    /// The node's role, if known.
     pub role: Option<Role>,
-    /// How long a small question to it takes, smoothed. `None`: it was never reached.
+    /// The smoothed round-trip time of probes. `None` if the node was never reached.
     pub round_trip: Option<Duration>,
-    /// Whether it would be asked, were it the nearest.
+    /// Whether the node is healthy, and so can be selected.
     pub fit: bool,
-    /// Whether it is the one that is asked now.
+    /// Whether the node currently receives the client's requests.
     pub asked: bool,
 }
 
@@ -82,7 +82,7 @@ impl Nodes {
         })
     }
 
-    /// The node to ask now.
+    /// The node that currently receives requests.
     pub(crate) fn preferred(&self) -> NodeUrl {
         match self {
             Self::InOrder { urls, preferred } => {
@@ -92,7 +92,7 @@ impl Nodes {
         }
     }
 
-    /// The node to ask about a database.
+    /// The node that receives requests for `database`.
     pub(crate) fn preferred_for(&self, database: &str) -> NodeUrl {
         match self {
             Self::InOrder { .. } => self.preferred(),
@@ -142,7 +142,7 @@ impl Nodes {
         }
     }
 
-    /// All that are known, the best to ask first.
+    /// Returns all known nodes in order of preference.
     pub(crate) fn known(&self) -> Vec<KnownNode> {
         let asked = self.preferred();
         match self {

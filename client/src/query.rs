@@ -18,40 +18,40 @@ use crate::unread_rows::UnreadResult;
 /// The methods that set the options of a [`Query`] or a [`Batch`].
 macro_rules! request_options {
     () => {
-        /// How long it may take, retries included, at most 120 s. The client's own setting otherwise.
+        /// Sets how long the request may take, retries included, at most 120 s. Default: the client's deadline.
         pub fn deadline(mut self, deadline: Duration) -> Self {
             self.options.deadline = Some(deadline);
             self
         }
 
-        /// What a replica does that has not reached the session's bookmark in time.
+        /// Sets what a replica does if it does not reach the session's bookmark in time.
         pub fn on_miss(mut self, rule: OnMiss) -> Self {
             self.options.on_miss = Some(rule);
             self
         }
 
-        /// Answers with everything that was acknowledged to anybody before it arrives.
+        /// Makes the read see every write that was acknowledged to any client before the request arrives.
         pub fn linearizable(mut self) -> Self {
             self.options.freshness = Freshness::Linearizable;
             self
         }
 
-        /// Answers with at least everything that was committed longer ago than this, at any node that can prove that
-        /// of itself. Outside a session that is all that is asked for; within one, the session's bookmark holds too.
+        /// Makes the read see every write committed more than `bound` ago. Any node that can prove this may serve it. In a session,
+        /// the session's bookmark applies too.
         pub fn max_staleness(mut self, bound: Duration) -> Self {
             self.options.freshness = Freshness::MaxStaleness(bound);
             self
         }
 
-        /// Answers from a past state, which it can only read: `"2026-12-17T23:49:31Z".parse()`, or a bookmark.
+        /// Runs read-only on a past state: `"2026-12-17T23:49:31Z".parse()`, or a bookmark.
         pub fn at(mut self, past: Past) -> Self {
             self.options.freshness = Freshness::At(past.into());
             self
         }
 
-        /// Sends it under this id: to try again after [`Error::Unknown`], perhaps in another process.
+        /// Sets the request id, to retry after [`Error::Unknown`], perhaps in another process.
         ///
-        /// Only the client that made the first try knows its age. Elsewhere, see to it that no more than ten minutes have passed.
+        /// Only the client that made the first attempt tracks its age. With another client, make sure to retry within ten minutes.
         pub fn request_id(mut self, request: RequestId) -> Self {
             self.options.request = Some(request);
             self
@@ -59,7 +59,7 @@ macro_rules! request_options {
     };
 }
 
-/// A statement with its values, and how it shall run.
+/// A statement with its parameters and request options.
 ///
 /// ```no_run
 /// # async fn example(database: tidemark_client::Database) -> Result<(), tidemark_client::Error> {
@@ -116,7 +116,7 @@ impl Query {
 
     request_options!();
 
-    /// All rows, as `T`: a struct by column name, a tuple by place, anything else from the only column.
+    /// All rows, as `T`: a struct by column name, a tuple by position, anything else from the only column.
     pub async fn all<T: DeserializeOwned>(self) -> Result<QueryResult<T>, Error> {
         self.raw().await?.typed()
     }
@@ -131,7 +131,7 @@ impl Query {
         self.raw().await?.first_column(column)
     }
 
-    /// Runs it for its effect. Succeeds also when all that is left to know is that it took effect.
+    /// Runs the statement and discards its rows. Also succeeds if an earlier attempt took effect and its response was not stored.
     pub async fn run(self) -> Result<Outcome, Error> {
         self.target
             .run(&[self.statement], &self.options)
@@ -139,7 +139,7 @@ impl Query {
             .into_outcome()
     }
 
-    /// Columns and values as they are. Of a text with several statements, the last one's.
+    /// Returns untyped columns and values. If the SQL has several statements, returns those of the last.
     pub async fn raw(self) -> Result<RawResult, Error> {
         self.target
             .run(&[self.statement], &self.options)
@@ -149,7 +149,7 @@ impl Query {
 }
 
 impl From<Query> for Statement {
-    /// The statement alone: in a batch the batch says where and how.
+    /// Drops the query's database and options: a batch uses its own.
     fn from(query: Query) -> Self {
         query.statement
     }
@@ -197,14 +197,14 @@ impl Batch {
 
     request_options!();
 
-    /// Runs it, and leaves its rows to be read one at a time: for results that are too large to be held as values.
+    /// Runs the batch, and parses its rows lazily, one at a time. For results too large to hold as values.
     pub async fn unread(self) -> Result<Answers<UnreadResult>, Error> {
         self.target
             .run_unread(&self.statements, &self.options)
             .await
     }
 
-    /// Runs it, and has its rows read while they arrive: for results that shall not be held at all.
+    /// Runs the batch, and streams its rows as they arrive. For results that should not be buffered at all.
     pub async fn stream(self) -> Result<AnswerStream, Error> {
         self.target
             .run_stream(&self.statements, &self.options)

@@ -1,9 +1,9 @@
-//! Connects a stream of changes or a socket, and connects it again for as long as it is in use.
+//! Connects a change stream or a WebSocket, and reconnects for as long as it is in use.
 //!
-//! An *outage* begins when a connection fails. It ends when a later one makes progress, or lasts. So a node that greets and
-//! then fails, again and again, is not asked in a tight loop, and does not look like a database without writes.
+//! An *outage* begins when a connection fails, and ends when a later one makes progress or stays up. So a node that keeps accepting
+//! and then failing is not retried in a tight loop, and does not look like an idle database.
 //!
-//! Only the first connection has a deadline, so that a wrong URL is an error. Later outages are reported, and never given up.
+//! Only the first connection has a deadline, so that a wrong URL is an error. Later outages are reported, and retried forever.
 
 use std::time::Duration;
 
@@ -60,18 +60,18 @@ pub(crate) enum Connected {
     NotYet(String),
 }
 
-/// The tries of one stream or socket.
+/// The reconnection state of one stream or socket.
 pub(crate) struct Reconnect {
     target: Target,
-    /// The node of the present try or connection.
+    /// The node of the current attempt or connection.
     node: NodeUrl,
     attempt: Option<BoxFuture<'static, Result<Response, Break>>>,
     /// When the present connection got its first message.
     working_since: Option<Instant>,
     outage: Option<Outage>,
-    /// Whether the user's last news is that the data may be old.
+    /// Whether the last event given to the user reported stale data.
     is_reported: bool,
-    /// This is cleared by the first message.
+    /// The deadline for the first connection. The first message clears it.
     give_up_at: Option<Instant>,
 }
 
@@ -137,7 +137,7 @@ impl Reconnect {
         }
     }
 
-    /// Records a message with data or a heartbeat. It is `progress` if it leads beyond the last one.
+    /// Records a message with data or a heartbeat. `progress` is whether it advanced the stream.
     pub(crate) fn record_message(&mut self, progress: bool) {
         self.working_since.get_or_insert_with(Instant::now);
         (self.is_reported, self.give_up_at) = (false, None);
@@ -147,7 +147,7 @@ impl Reconnect {
         }
     }
 
-    /// Records that the node has lost its source. Returns whether that is news to the user.
+    /// Records that the node has lost contact with its source. Returns whether the user still has to be notified.
     pub(crate) fn record_stale(&mut self) -> bool {
         self.give_up_at = None;
         !std::mem::replace(&mut self.is_reported, true)
@@ -227,13 +227,13 @@ async fn attempt(
     }
 }
 
-/// Whether another try may succeed. Streams only read, so a fault of the server is worth one too.
+/// Whether a retry may succeed. Streams only read, so internal server errors are retried too.
 pub(crate) fn is_temporary(error: &Error) -> bool {
     let kind = error.kind();
     kind.is_some_and(|kind| kind.retryable() || kind == FailureKind::Internal)
 }
 
-/// Converts a message `error`.
+/// Converts a stream's `error` message to the client's error type.
 pub(crate) fn error_of(error: StreamError) -> Error {
     let code = error.code;
     let Failure { kind, message, .. } = error.into();

@@ -1,4 +1,4 @@
-//! The body of a request, which knows whether the connection has taken all of it.
+//! A request body that tracks whether all of it was passed to the connection.
 //!
 //! A node runs no request whose body is incomplete. So a try that fails before that point has had no effect, whether it
 //! was still connecting or a proxy cut it off.
@@ -32,7 +32,7 @@ impl RequestBody {
         })))
     }
 
-    /// Keeps the rest of the body from being sent. Returns whether there is a rest.
+    /// Prevents the rest of the body from being sent. Returns whether any bytes were unsent.
     pub(crate) fn withdraw(&self) -> bool {
         let mut state = self.0.lock();
         state.is_withdrawn = !state.unsent.is_empty();

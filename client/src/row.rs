@@ -2,8 +2,8 @@
 //!
 //! | target | takes |
 //! |---|---|
-//! | struct, map | the columns by name; of equal names the last, as D1 has it |
-//! | tuple, sequence | the columns by place |
+//! | struct, map | the columns by name; the last duplicate wins, as in D1 |
+//! | tuple, sequence | the columns by position |
 //! | anything else | the only column |
 //!
 //! Within a column: integers of every width with their range checked, `bool` from 0 and 1, `f64` also
@@ -164,7 +164,7 @@ impl<'de> Deserializer<'de> for Row<'_> {
         self.only()?.deserialize_enum(name, variants, visitor)
     }
 
-    // `()` asks for nothing of the row.
+    // `()` accepts any row.
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, RowError> {
         visitor.visit_unit()
     }
@@ -252,11 +252,10 @@ fn float_holds(value: i64) -> bool {
     magnitude == 0 || magnitude >> magnitude.trailing_zeros() < 1 << f64::MANTISSA_DIGITS
 }
 
-/// One value.
+/// A deserializer for one column value.
 struct Cell(Value);
 
-/// Variants of [`Value`]'s derived form. A type that asks for an enum of this name and these variants
-/// is [`Value`] itself.
+/// The name and variants that the derived `Deserialize` of [`Value`] passes. They identify it as the target type.
 const VALUE_NAME: &str = "Value";
 const VALUE_VARIANTS: &[&str] = &["Null", "Integer", "Real", "Text", "Blob"];
 
@@ -325,7 +324,7 @@ impl<'de> Deserializer<'de> for Cell {
         self.deserialize_any(visitor)
     }
 
-    /// `Vec<u8>` asks for a sequence, so a blob is one.
+    /// Presents a blob as a sequence, which is how `Vec<u8>` deserializes.
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, RowError> {
         match self.0 {
             Value::Blob(bytes) => {
@@ -337,7 +336,7 @@ impl<'de> Deserializer<'de> for Cell {
         }
     }
 
-    /// `[u8; N]` asks for a tuple.
+    /// `[u8; N]` deserializes as a tuple.
     fn deserialize_tuple<V: Visitor<'de>>(
         self,
         _length: usize,
@@ -394,7 +393,7 @@ impl<'de> Deserializer<'de> for Cell {
     }
 }
 
-/// [`Value`] asked for as itself.
+/// Deserializes a column value into the [`Value`] enum itself.
 struct WholeValue(Cell);
 
 impl<'de> EnumAccess<'de> for WholeValue {

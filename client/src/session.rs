@@ -63,13 +63,12 @@ impl Session {
         Batch::of_text(&self.target, sql.into())
     }
 
-    /// Begins a transaction that stays open, for a program that decides by what it reads what it writes. Other writers
-    /// wait until it ends.
+    /// Begins an interactive transaction, for writes that depend on earlier reads. Other writers wait until it ends.
     pub async fn begin(&self) -> Result<Transaction, Error> {
         Transaction::begin(self.target.clone()).await
     }
 
-    /// Does `work` within a transaction that stays open, and commits it if that succeeds.
+    /// Runs `work` in an interactive transaction, and commits if `work` succeeds.
     ///
     /// ```no_run
     /// # async fn example(session: tidemark_client::Session) -> Result<(), tidemark_client::Error> {

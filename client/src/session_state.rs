@@ -19,14 +19,14 @@ pub enum SessionStart {
 #[derive(Debug)]
 pub(crate) struct SessionState {
     start: SessionStart,
-    /// The greatest bookmark seen. Text order is age order.
+    /// The newest bookmark seen. Newer bookmarks compare greater as text.
     newest: watch::Sender<Option<String>>,
 }
 
 impl SessionState {
     pub(crate) fn new(start: SessionStart) -> Self {
-        // A text that is no bookmark could be greater than every real one and would then hide them
-        // all. It is sent once, so that the server judges it, and forgotten at the first answer.
+        // An invalid bookmark could compare greater than all real ones, and never be replaced. So it is not stored as the newest, and
+        // is only sent for the server to validate, until the first response.
         let newest = match &start {
             SessionStart::Bookmark(text) if text.parse::<Bookmark>().is_ok() => Some(text.clone()),
             SessionStart::Bookmark(_) | SessionStart::Unconstrained | SessionStart::Primary => None,
@@ -46,7 +46,7 @@ impl SessionState {
         })
     }
 
-    /// Takes note of an answer's bookmark. Answers may arrive out of order, so the greatest counts.
+    /// Records a response's bookmark. Responses may arrive out of order, so the greatest wins.
     pub(crate) fn observe(&self, bookmark: &str) {
         self.newest.send_if_modified(|newest| {
             let is_newer = newest.as_deref().is_none_or(|held| held < bookmark);
@@ -66,7 +66,7 @@ impl SessionState {
         self.newest.subscribe()
     }
 
-    /// Whether the session's start asks for something that no bookmark stands for yet.
+    /// Whether the session's start has a freshness constraint that no request has yet resolved to a bookmark.
     pub(crate) fn needs_first_request(&self) -> bool {
         self.start != SessionStart::Unconstrained && self.bookmark().is_none()
     }

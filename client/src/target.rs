@@ -140,7 +140,7 @@ impl Target {
         Ok((call.request, reply))
     }
 
-    /// Sends requests of a stream, as libSQL's clients have them.
+    /// Sends a Hrana pipeline request, as libSQL's clients do.
     pub(crate) async fn pipeline(&self, request: RequestId, body: Bytes) -> Result<Reply, Error> {
         self.client.call(&self.pipeline_call(request, body)?).await
     }
@@ -191,7 +191,7 @@ impl Target {
     }
 }
 
-/// What the head of the answer says, with the results.
+/// Combines `results` with the values from the response headers.
 pub(crate) fn answers<R>(request: RequestId, reply: &Reply, results: Vec<R>) -> Answers<R> {
     Answers {
         results,

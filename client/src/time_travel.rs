@@ -71,8 +71,8 @@ impl Client {
         self.call(&call).await?.result()
     }
 
-    /// Says what a restore of a past state would change in a database, by table, and changes nothing.
-    /// The client's deadline does not apply: the call waits while the leader makes progress.
+    /// Reports what a restore of a past state would change in a database, by table, and changes nothing. The client's deadline does
+    /// not apply: the call waits while the leader makes progress.
     pub async fn preview_restore(
         &self,
         name_or_uuid: &str,

@@ -1,4 +1,4 @@
-//! Chooses the authorities that a client trusts.
+//! Chooses the certificate authorities that a client trusts.
 
 use reqwest::{Certificate, Client, ClientBuilder};
 use rustls::crypto::CryptoProvider;
@@ -10,11 +10,11 @@ use crate::error::Error;
 /// Whether a client without root certificates of its own needs those of the system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
-    /// It is given `https://` URLs.
+    /// The client is configured with `https://` URLs.
     Sure,
-    /// It may discover `https://` URLs.
+    /// The client may discover `https://` URLs.
     Perhaps,
-    /// It speaks plain HTTP alone.
+    /// The client uses only plain HTTP.
     None,
 }
 
@@ -49,10 +49,10 @@ pub(crate) fn build(
     built.map_err(|error| Error::config(format!("set up HTTP: {}", with_causes(&error))))
 }
 
-/// reqwest leaves the choice to the process. Respects one that was made.
+/// Installs the process-wide crypto provider that reqwest needs, unless one is installed already.
 fn choose_cryptography() {
     if CryptoProvider::get_default().is_none() {
-        // Losing a race to another thread leaves a choice as well.
+        // An error only means that another thread installed a provider first.
         let _ = default_provider().install_default();
     }
 }

@@ -1,7 +1,7 @@
 //! Interactive transactions, which stay open between requests.
 //!
-//! They use the protocol of libSQL's clients: a stream whose baton names the transaction. Each baton is valid for one request. So
-//! a repeated try does nothing twice, and a repeated COMMIT gets the outcome of the first.
+//! They use the protocol of libSQL's clients: a stream whose baton names the transaction. Each baton is valid for one request. So a
+//! retry runs nothing twice, and a repeated COMMIT gets the outcome of the first.
 
 use serde_json::{Value as Json, json};
 use tidemark_protocol::{Statement, Value};
@@ -11,13 +11,12 @@ use crate::error::Error;
 use crate::hrana::{self, Answered, Outcome, Refusal, Stream, TypedResult};
 use crate::target::Target;
 
-/// A transaction that stays open between requests: what is read in it holds until its end.
+/// A transaction that stays open between requests: its reads stay valid until it ends.
 ///
-/// While it is open nobody else writes to the database, so do not keep it for long: a client that does nothing for 5 s
-/// while others wait loses it. Where the statements are known beforehand, [`Session::batch`] is faster and keeps
-/// nobody waiting.
+/// It holds the database's write lock, so keep it short: it is rolled back if it idles for 5 s while other writers wait. Where the
+/// statements are known beforehand, [`Session::batch`] is faster and keeps nobody waiting.
 ///
-/// Dropped before [`Transaction::commit`] it is undone.
+/// Dropping it before [`Transaction::commit`] rolls it back.
 ///
 /// ```no_run
 /// # async fn example(session: tidemark_client::Session) -> Result<(), tidemark_client::Error> {
@@ -38,9 +37,9 @@ use crate::target::Target;
 #[must_use = "a transaction that is dropped is undone"]
 pub struct Transaction {
     target: Target,
-    /// The baton for the next request. It is `None` once the transaction has ended.
+    /// The baton (continuation token) for the next request. It is `None` once the transaction has ended.
     baton: Option<String>,
-    /// A statement has ended it, such as an `INSERT OR ROLLBACK` that failed.
+    /// Whether a statement has ended the transaction, such as a failed `INSERT OR ROLLBACK`.
     has_ended: bool,
 }
 
@@ -55,8 +54,8 @@ impl Transaction {
         Ok(transaction)
     }
 
-    /// Runs a statement within it. One that SQLite refuses is undone alone, and the transaction goes on, unless it says
-    /// `OR ROLLBACK`. Any other failure ends it. No statement runs after its end.
+    /// Runs a statement in the transaction. A SQL error rolls back only that statement, unless it has `OR ROLLBACK`. Any other
+    /// failure ends the transaction, and later statements fail without running.
     pub async fn run(&mut self, statement: impl Into<Statement>) -> Result<RawResult, Error> {
         if self.has_ended {
             let refusal = Refusal::closed();
@@ -71,7 +70,7 @@ impl Transaction {
         result.into_raw(bookmark)
     }
 
-    /// Commits it. After [`Error::Unknown`] it may have happened.
+    /// Commits the transaction. After [`Error::Unknown`] it may or may not be committed.
     pub async fn commit(mut self) -> Result<(), Error> {
         let committed = self.ask(execute("COMMIT", &[])).await;
         if committed.is_ok() {
@@ -80,14 +79,14 @@ impl Transaction {
         committed.map(drop)
     }
 
-    /// Undoes it.
+    /// Rolls back the transaction.
     pub async fn roll_back(mut self) -> Result<(), Error> {
         let undone = self.ask(json!({ "type": "close" })).await;
         self.baton = None;
         undone.map(drop)
     }
 
-    /// Sends one request of the stream. The answer, and the state that it names.
+    /// Sends one request on the Hrana stream. Returns the response and its bookmark.
     async fn ask(
         &mut self,
         request: Json,

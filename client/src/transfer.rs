@@ -1,6 +1,6 @@
 //! The requests of imports and exports, in the API of D1's tools.
 //!
-//! The leader runs each as a job. The client starts the job and polls it. The file travels over a link that the job reports.
+//! The leader runs each as a job. The client starts the job and polls it. The file is transferred through a URL that the job reports.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -20,9 +20,9 @@ use crate::node_client::{NodeClient, NodeError, result, send};
 
 /// The bytes that an upload reads at a time.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The chunks that wait to be sent, at most.
+/// The capacity of the upload queue, in chunks.
 const CHUNKS_MAX: usize = 4;
-/// Every node serves the links below these paths.
+/// The path prefixes of upload and download links. Every node serves them.
 const LINK_PATHS: [&str; 2] = ["/tidemark/v1/uploads/", "/tidemark/v1/downloads/"];
 
 /// One request of an import.
@@ -64,7 +64,7 @@ pub enum ExportRequest<'a> {
 pub enum ExportFrom {
     /// The leader exports the newest state.
     Leader,
-    /// The node exports its own copy, which may be stale. No other node knows of this export.
+    /// The node exports its own copy, which may be stale. The job exists only on this node.
     OwnCopy,
     /// The leader exports this past state. Earlier versions export the newest instead: check the bookmark in `filename`.
     Past(Bookmark),
@@ -76,19 +76,19 @@ pub enum ExportFrom {
 pub struct JobReport {
     /// This is `None` before an upload, and if the node does not know the job.
     pub status: Option<JobStatus>,
-    /// This names the job in the next poll.
+    /// Identifies the job in the next poll.
     pub at_bookmark: Option<String>,
     /// The reason why the job failed.
     pub error: Option<String>,
     /// The link to upload the file to, if the node lacks it.
     pub upload_url: Option<String>,
-    /// The node's name for that upload.
+    /// The node's name for the file to upload.
     pub filename: Option<String>,
     /// A complete import has `final_bookmark` here. A complete export has `signed_url` and `filename`.
     pub result: Option<serde_json::Value>,
 }
 
-/// How far a job is.
+/// The status of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Debug)]
 #[serde(rename_all = "lowercase")]
 pub enum JobStatus {
@@ -101,7 +101,7 @@ pub enum JobStatus {
 }
 
 impl NodeClient {
-    /// Sends one request of an import. If all of its requests have the same `id`, an import counts once.
+    /// Sends one request of an import. If all of its requests have the same `id`, the import runs at most once.
     ///
     /// Ten minutes after a try that may have started the import, only polls are still sent under its `id`.
     pub async fn import(
@@ -179,7 +179,7 @@ impl NodeClient {
         progress: impl Fn(u64) + Send + Sync + 'static,
     ) -> Result<(), NodeError> {
         let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
-        // The thread ends with the file, or when the request is dropped.
+        // The thread exits at the end of the file, or when the request is dropped.
         drop(tokio::task::spawn_blocking(move || {
             loop {
                 let mut chunk = vec![0; CHUNK_BYTES];
@@ -226,7 +226,7 @@ impl NodeClient {
         file.flush().await.map_err(NodeError::File)
     }
 
-    /// Puts a link below this client's base URL. A node behind a proxy may not know its public host or path prefix.
+    /// Rewrites a link to use this client's base URL. A node behind a proxy may not know its public host or path prefix.
     fn resolve(&self, link: &str) -> String {
         match LINK_PATHS.iter().find_map(|path| link.rfind(path)) {
             Some(start) => format!("{}{}", self.url, &link[start..]),

@@ -6,13 +6,13 @@
 //! 3. A retryable failure is retried until the deadline. If the connection was refused or the node is unavailable, the next node
 //!    is asked at once. Otherwise, and once all nodes were asked, the client waits for a growing, jittered pause, and at least
 //!    for `Retry-After`. The last node that answered is asked first next time.
-//! 4. What is left at the end is an [`Error`].
+//! 4. The final failure is returned as an [`Error`].
 //!
-//! Invariant: once a try ended in doubt, only a success settles it. A later refusal says nothing about
-//! the earlier try, so the call stays [`Error::Unknown`]. It also ends so when the cluster may have forgotten that try.
+//! Invariant: once an attempt's outcome is unknown, only a success resolves it. A later error proves nothing about that attempt, so
+//! the call stays [`Error::Unknown`]. So does a call that is too old for the cluster to deduplicate.
 //!
-//! A session learns of the state that a try led to as soon as the head of the answer is there: a body that
-//! breaks off or is too long loses the rows, never the session's place.
+//! The session records the bookmark as soon as the response headers arrive. A truncated or oversized body loses the rows, but never
+//! the bookmark.
 //!
 //! A 5xx without `tidemark-failure` comes from a proxy, and does not prove that nothing happened. If the header was lost, an
 //! error code of 79xx still identifies a node's own failure.
@@ -42,13 +42,13 @@ use crate::nodes::Fault;
 use crate::request_body::RequestBody;
 use crate::session_state::SessionState;
 
-/// A try with less time than this would sooner end in doubt than in an answer, so it is not made.
+/// No attempt starts with less time left than this: it would probably time out with an unknown outcome.
 const TRY_MIN: Duration = Duration::from_millis(20);
-/// The server's deadline is a tenth shorter than the client's, so that its verdict still arrives. The margin is at most this.
+/// The server gets a deadline 10% shorter than the client's, so that its response arrives in time. This caps that margin.
 const ANSWER_TRIP_MAX: Duration = Duration::from_millis(500);
-/// Error codes of Tidemark's own, each of one kind.
+/// Tidemark's own error codes. Each maps to one `FailureKind`.
 const OWN_CODES: RangeInclusive<u32> = 7900..=7999;
-/// Characters of a foreign error page that are worth repeating.
+/// The most characters of a proxy's error page that an error message quotes.
 const FOREIGN_TEXT_MAX: usize = 200;
 /// rustls reports an untrusted certificate with these words.
 pub(crate) const UNTRUSTED: &str = "invalid peer certificate";
@@ -56,13 +56,13 @@ pub(crate) const UNTRUSTED: &str = "invalid peer certificate";
 /// Whether a call can change anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
-    /// It only reads, so a lost answer leaves no doubt.
+    /// The call only reads, so a lost response is not an unknown outcome.
     None,
-    /// It may write.
+    /// The call may write.
     Possible,
 }
 
-/// What is asked of the cluster, the same at every try.
+/// A request to the cluster, identical in every attempt.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) method: Method,
@@ -72,15 +72,15 @@ pub(crate) struct Call {
     pub(crate) request: RequestId,
     pub(crate) deadline: Duration,
     pub(crate) effect: Effect,
-    /// The session that it is a part of.
+    /// The session that the call belongs to.
     pub(crate) session: Option<Arc<SessionState>>,
     /// The bytes of a successful answer to wait for. The remainder is in [`Reply::rest`].
     pub(crate) enough: usize,
 }
 
 impl Call {
-    /// Whether the node gets no deadline, and works for as long as it makes progress. A try may then take the call's whole
-    /// time, but none begins after [`DEADLINE_MAX`].
+    /// Whether the node gets no deadline, and works for as long as it makes progress. One attempt may then take the call's whole
+    /// time, but none starts after [`DEADLINE_MAX`].
     fn is_open_ended(&self) -> bool {
         self.deadline > DEADLINE_MAX
     }
@@ -99,7 +99,7 @@ impl Call {
 pub(crate) struct Reply {
     pub(crate) headers: HeaderMap,
     body: Bytes,
-    /// The body from there on, if it has not ended yet.
+    /// The unread rest of the body, if any.
     pub(crate) rest: Option<AnswerBody>,
     pub(crate) attempts: u32,
 }
@@ -125,12 +125,12 @@ impl Reply {
         bookmark(&self.headers)
     }
 
-    /// The whole v4 envelope as `E`.
+    /// Parses the whole JSON body (Cloudflare's v4 envelope) as `E`.
     pub(crate) fn envelope<E: DeserializeOwned>(&self) -> Result<E, Error> {
         serde_json::from_slice(&self.body).map_err(|error| Error::decode(error.to_string()))
     }
 
-    /// What the v4 envelope holds.
+    /// Parses the `result` field of the JSON envelope.
     pub(crate) fn result<T: DeserializeOwned>(&self) -> Result<T, Error> {
         Ok(self.envelope::<Success<T>>()?.result)
     }
@@ -142,7 +142,7 @@ pub(crate) struct Success<T> {
     pub(crate) result: T,
 }
 
-/// A try without an answer.
+/// The error of one attempt, and how far its request got.
 #[derive(Debug)]
 struct FailedAttempt {
     error: Error,
@@ -153,7 +153,7 @@ struct FailedAttempt {
 }
 
 impl FailedAttempt {
-    /// Whether another node may well do better, and nothing happened here.
+    /// Whether the attempt had no effect, and another node might succeed.
     fn may_try_next_node(&self) -> bool {
         let unable = matches!(
             self.error.kind(),
@@ -170,7 +170,7 @@ enum Delivery {
     NotSent,
     /// Nothing was sent, because the node's certificate is not trusted.
     Untrusted,
-    /// It was sent, or may have been.
+    /// The request was sent, or may have been.
     Sent,
     /// A node answered with a failure.
     Answered,
@@ -185,7 +185,7 @@ impl Client {
         Ok(reply)
     }
 
-    /// Like [`Self::call`], for a caller that must read the answer to learn whether it settles the request.
+    /// Like [`Self::call`], but the caller inspects the response and decides whether the outcome is known.
     pub(crate) async fn call_after(
         &self,
         call: &Call,
@@ -202,11 +202,11 @@ impl Client {
             .build();
         let (mut attempts, mut hops, mut untrusted) = (0, 0, 0);
         let mut doubt = None;
-        // The longest that a node has asked the client to wait, in this round through all of them.
+        // The longest `Retry-After` in this pass over the nodes.
         let mut retry_after_max = Duration::ZERO;
 
         let error = loop {
-            // Before each try, or a long call would never learn which nodes are dead.
+            // Check before each attempt, so that a long call also finds out which nodes are down.
             self.discover_if_due();
             attempts += 1;
             let retry = match call.effect {
@@ -230,7 +230,7 @@ impl Client {
                 Delivery::Untrusted => untrusted + 1,
                 Delivery::NotSent | Delivery::Sent | Delivery::Answered => 0,
             };
-            // Waiting does not mend a certificate.
+            // Retrying cannot fix untrusted certificates.
             if untrusted >= self.nodes().count() {
                 break failed.error;
             }
@@ -256,7 +256,7 @@ impl Client {
             tracing::debug!(request = %call.request, node = %failed.node, ?wait, error = %failed.error,
                 "try failed, trying again");
             sleep(wait).await;
-            // A busy program wakes late.
+            // Check again: under load the sleep may have overrun.
             if !leaves_a_try(Duration::ZERO) {
                 break failed.error;
             }
@@ -355,7 +355,7 @@ impl Client {
                     Delivery::Answered,
                     failure(call, status, &headers, &body),
                 )),
-                // The head says what a failure means. Only its text was lost.
+                // The status and headers classify the failure. Only its message was lost.
                 Err(_) if !status.is_success() => Err(failed(
                     Delivery::Answered,
                     failure(call, status, &headers, &[]),
@@ -429,7 +429,7 @@ impl Client {
         Ok(body)
     }
 
-    /// The body until it has ended or is `enough`, and whether it has ended.
+    /// Reads the body to its end, or until `enough` bytes have arrived. Also returns whether it has ended.
     async fn read_until(
         &self,
         response: &mut AnswerBody,
@@ -460,13 +460,13 @@ pub(crate) enum ReadError {
     TooLong { max: usize },
 }
 
-/// What a status outside 2xx means.
+/// Converts a non-2xx response to an error.
 pub(crate) fn failure(call: &Call, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Error {
     #[derive(Deserialize)]
     struct Envelope {
         #[serde(default)]
         errors: Vec<Entry>,
-        /// A stream's routes have this instead.
+        /// Stream routes return this instead of `errors`.
         message: Option<String>,
     }
     #[derive(Deserialize)]
@@ -501,7 +501,7 @@ pub(crate) fn failure(call: &Call, status: StatusCode, headers: &HeaderMap, body
         }
     };
     match kind {
-        // A question that stays unanswered has still done nothing.
+        // A read-only call has no effect, so its outcome is never unknown.
         None | Some(FailureKind::Unknown) if call.effect == Effect::None => {
             Error::failed(FailureKind::Unavailable, message)
         }
@@ -522,7 +522,7 @@ fn bookmark(headers: &HeaderMap) -> Option<&str> {
     headers.get(BOOKMARK)?.to_str().ok()
 }
 
-/// Whether the head of an answer outside 2xx leaves open that the request took effect.
+/// Whether the request may have taken effect, judging by a non-2xx response's status and headers.
 pub(crate) fn leaves_doubt(status: StatusCode, headers: &HeaderMap) -> bool {
     let kind = headers.get(FAILURE).and_then(kind_of);
     matches!(
@@ -536,14 +536,14 @@ fn kind_of(value: &HeaderValue) -> Option<FailureKind> {
     FailureKind::deserialize(text).ok()
 }
 
-/// The kind of a failure whose header was lost on the way, if its code is one that only nodes give.
+/// Maps one of Tidemark's own error codes to its kind, for a response that lost its failure header.
 fn kind_of_code(code: u32) -> Option<FailureKind> {
     FailureKind::ALL
         .into_iter()
         .find(|kind| OWN_CODES.contains(&code) && kind.code() == code)
 }
 
-/// The kind of a failure that no node has named: `None` if it may have happened all the same.
+/// Infers the kind of a failure from the HTTP status alone. `None` if the request may have taken effect.
 fn kind_of_status(status: StatusCode) -> Option<FailureKind> {
     match status {
         StatusCode::UNAUTHORIZED => Some(FailureKind::Unauthenticated),
@@ -551,7 +551,7 @@ fn kind_of_status(status: StatusCode) -> Option<FailureKind> {
         StatusCode::NOT_FOUND => Some(FailureKind::NoDatabase),
         StatusCode::PAYLOAD_TOO_LARGE => Some(FailureKind::TooLarge),
         StatusCode::TOO_MANY_REQUESTS => Some(FailureKind::Overloaded),
-        // The second is how a node says that it does not know.
+        // A node reports an unknown outcome as 424 Failed Dependency.
         StatusCode::REQUEST_TIMEOUT | StatusCode::FAILED_DEPENDENCY => None,
         // A proxy gives these answers instead of forwarding.
         StatusCode::NOT_IMPLEMENTED

@@ -1,4 +1,4 @@
-//! Results whose rows are still the text of the answer: each is read when it is asked for.
+//! Results whose rows stay JSON text, and are parsed on demand.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -9,7 +9,7 @@ use tidemark_protocol::exact_json::Exact;
 use crate::answer::Meta;
 use crate::error::Error;
 
-/// Rows of one statement, read one at a time: a million of them take no more room than their text.
+/// Rows of one statement, parsed one at a time, so they use no more memory than their JSON.
 ///
 /// ```no_run
 /// # async fn example(database: tidemark_client::Database) -> Result<(), tidemark_client::Error> {
@@ -27,7 +27,7 @@ use crate::error::Error;
 pub struct UnreadResult {
     /// Names of the columns. Empty for a statement without a result.
     pub columns: Vec<String>,
-    /// The server's account.
+    /// The execution metadata.
     pub meta: Meta,
     /// The state that was read or written.
     pub bookmark: Option<String>,
@@ -36,7 +36,7 @@ pub struct UnreadResult {
 }
 
 impl UnreadResult {
-    /// The rows from the first one on, one value per column each. The first that cannot be read is the last.
+    /// Iterates over the rows, each with one value per column. Ends after the first parse error.
     pub fn rows(&self) -> UnreadRows<'_> {
         UnreadRows {
             rest: &self.rows,
@@ -93,7 +93,7 @@ impl UnreadResult {
     }
 }
 
-/// What stands between the brackets of a list.
+/// Returns the text between the brackets of a JSON array.
 fn inside(list: &RawValue) -> Result<&str, Error> {
     let text = list.get();
     text.strip_prefix('[')

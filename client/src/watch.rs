@@ -1,9 +1,9 @@
 //! Live queries.
 //!
 //! The watches of a session share one socket, which a task owns (`socket`). The task keeps the newest answer of each watch in a
-//! [`Latest`]. So nothing queues, and a watch that is not polled holds up no other.
+//! [`Latest`]. So nothing queues, and a watch that is not polled blocks no other.
 //!
-//! A watch holds a new answer back until it is true at the session's bookmark. It takes that bookmark once, when it finds the
+//! A watch holds a new answer back until it is valid at the session's bookmark. It takes that bookmark once, when it finds the
 //! answer. Otherwise a session that writes all the time would never see one.
 
 mod socket;
@@ -66,8 +66,8 @@ pub struct Watch {
 pub enum WatchEvent {
     /// The first answer, or one that differs from the last.
     Answer(LiveAnswer),
-    /// The last answer may be old, for this reason. The client keeps trying, and then gives an answer even if it is equal.
-    /// A new answer from a node that is still stale is followed by this again.
+    /// The last answer may be stale, for this reason. The client keeps trying, and on recovery yields an answer even if unchanged.
+    /// This event repeats after each new answer from a node that is still stale.
     Stale(String),
 }
 
@@ -84,7 +84,7 @@ pub struct LiveAnswer {
 }
 
 impl LiveAnswer {
-    /// Returns the rows as `T`: a struct by column name, a tuple by place, anything else from the only column.
+    /// Returns the rows as `T`: a struct by column name, a tuple by position, anything else from the only column.
     pub fn typed<T: DeserializeOwned>(self) -> Result<Vec<T>, Error> {
         Ok(RawResult::from(self).typed()?.rows)
     }
@@ -142,8 +142,8 @@ impl Watch {
         }
     }
 
-    /// Runs the query at this interval, and not after each write. A query needs this if it is slow, or depends on the time or
-    /// on chance. Its answers may lag behind the session.
+    /// Runs the query at this interval, and not after each write. A query needs this if it is slow, or depends on the time or on
+    /// randomness. Its answers may lag behind the session.
     pub fn every(self, interval: Duration) -> Self {
         let socket = Arc::clone(&self.source.socket);
         Self::new(socket, self.source.statement.clone(), Some(interval))
@@ -190,11 +190,11 @@ impl Stream for Watch {
     }
 }
 
-/// What the socket knows of one watch.
+/// The newest state of one watch, published by the socket task.
 #[derive(Default, Debug)]
 struct Latest {
     answer: Option<TaggedAnswer>,
-    /// The newest state in which the answer is known to be true.
+    /// The newest state in which the answer is known to be valid.
     bookmark: Option<Bookmark>,
     /// Holds the reason while the answer may be old.
     stale: Option<String>,
@@ -203,7 +203,7 @@ struct Latest {
 }
 
 impl Latest {
-    /// Returns the answer, if it is true at `wanted` or later. Fails if the watch has ended.
+    /// Returns the answer, if it is valid at `wanted` or later. Fails if the watch has ended.
     fn answer_at(&self, wanted: Option<Bookmark>) -> Result<Option<TaggedAnswer>, Error> {
         match (&self.end, &self.answer, self.bookmark) {
             (Some(error), ..) => Err(error.clone()),
@@ -216,7 +216,7 @@ impl Latest {
     }
 }
 
-/// The query of a watch, and its place on the socket once it has begun.
+/// The query of a watch, and its registration on the socket once it has started.
 struct Source {
     socket: Arc<SharedSocket>,
     statement: Statement,
@@ -226,7 +226,7 @@ struct Source {
 
 impl Source {
     async fn subscribe(&self) -> Result<watch::Receiver<Latest>, Error> {
-        // A socket takes only bookmarks. A request turns any other start of the session into one.
+        // The socket accepts only bookmarks, so run a query to resolve any other `SessionStart` to one.
         if self.socket.state.needs_first_request() {
             Query::new(self.socket.target.clone(), "SELECT 1".to_owned())
                 .run()
@@ -237,12 +237,12 @@ impl Source {
     }
 }
 
-/// The last item that a watch has given.
+/// The last item that a watch has yielded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Given {
     Nothing,
     Answer(ETag),
-    /// It has the ETag of the answer before.
+    /// Holds the ETag of the previous answer.
     Stale(Option<ETag>),
     End,
 }
@@ -306,7 +306,7 @@ fn runtime_stopped() -> Error {
     Error::config("the runtime of the session's live queries has stopped")
 }
 
-/// Compares two bookmarks by age, as a session does. `None` is older than all.
+/// Whether `state` is at least as new as `wanted`. `None` is older than any bookmark.
 fn has_reached(state: Option<Bookmark>, wanted: Option<Bookmark>) -> bool {
     state.map(|it| it.text()) >= wanted.map(|it| it.text())
 }

@@ -1,16 +1,16 @@
-//! A way that damages what it carries: one byte in so many becomes another.
+//! Corrupts random bytes on an emulated link.
 //!
-//! TCP's checksum of 16 bits lets some damage through, and what a network card or a middlebox turns over behind it,
-//! all. Who speaks over such a way must find out by itself.
+//! TCP's 16-bit checksum misses some corruption, and all that a network card or a middlebox causes outside the checksum's protection.
+//! The endpoints must detect it themselves.
 
 use std::num::NonZeroU64;
 
-/// Where the next byte is damaged.
+/// Chooses and corrupts random bytes of a stream.
 #[derive(Debug)]
 pub(crate) struct Damage {
-    /// Bytes from one to the next, on average. `None`: all arrive as they were sent.
+    /// The average distance between two corrupted bytes. `None`: no byte is corrupted.
     every: Option<NonZeroU64>,
-    /// Bytes that pass before the next.
+    /// The number of bytes until the next corrupted one.
     left: u64,
     /// Bytes damaged so far.
     count: u64,
@@ -36,7 +36,7 @@ impl Damage {
         self.count
     }
 
-    /// Damages what is due of the next bytes on the way.
+    /// Advances over the stream's next `bytes`, and corrupts those that are due.
     pub(crate) fn strike(&mut self, bytes: &mut [u8]) {
         let mut from = 0;
         while self.every.is_some() {

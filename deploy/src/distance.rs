@@ -1,10 +1,10 @@
 //! How far D1's regions are from each other: round-trip times that were measured and published.
 //!
-//! Source: Microsoft, "Azure network round-trip latency statistics", median (P50) of the 30 days that ended on
-//! 19 June 2024, <https://learn.microsoft.com/azure/networking/azure-network-latency>, from the first region to
-//! the second. Each of D1's regions is stood for by one of Azure's: WNAM by West US (California), ENAM by East US
-//! (Virginia), WEUR by West Europe (Netherlands), EEUR by Poland North, APAC by Southeast Asia (Singapore), OC by
-//! Australia East (Sydney). One way is taken to be half of the round trip; nobody publishes it apart.
+//! Source: Microsoft, "Azure network round-trip latency statistics", median (P50) of the 30 days that ended on 19 June 2024,
+//! <https://learn.microsoft.com/azure/networking/azure-network-latency>, from the first region to the second. Each of D1's regions is
+//! represented by one of Azure's: WNAM by West US (California), ENAM by East US (Virginia), WEUR by West Europe (Netherlands), EEUR
+//! by Poland North, APAC by Southeast Asia (Singapore), OC by Australia East (Sydney). The one-way delay is not published, and is
+//! taken to be half of the round trip.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub const ROUND_TRIPS_MS: [(&str, &str, u16); 15] = [
     ("APAC", "OC", 95),
 ];
 
-/// The round trip between two regions, if it is known. None at all within one.
+/// The round-trip time between two regions, if it is known. It is zero within a region.
 pub fn round_trip(one: &Region, other: &Region) -> Option<Duration> {
     let (one, other) = (one.as_str(), other.as_str());
     if one == other {
@@ -41,7 +41,7 @@ pub fn round_trip(one: &Region, other: &Region) -> Option<Duration> {
     pair.map(|(_, _, ms)| Duration::from_millis(u64::from(*ms)))
 }
 
-/// One way between two regions: half of [`round_trip`].
+/// The one-way delay between two regions: half of [`round_trip`].
 pub fn one_way(one: &Region, other: &Region) -> Option<Duration> {
     round_trip(one, other).map(|both| both / 2)
 }

@@ -1,10 +1,9 @@
-//! What an operator runs around Tidemark, as far as it is code: WAN emulation.
+//! WAN emulation for Tidemark.
 //!
-//! [`Relay`] stands between two nodes on one machine and makes the way between them as long as one
-//! between continents. `tidemark dev` puts one before the upstream of each replica, the end-to-end
-//! tests cut and heal them. [`Wan`] is many of them as a service (`tidemark wan`), with the delays of
-//! [`distance`] and an HTTP face to change them: what lies between the containers of
-//! `docker-compose.yml`, in this folder like everything else that is no code.
+//! A [`Relay`] sits between two nodes on one machine, and adds the latency of a link between continents. `tidemark dev` puts one
+//! before the upstream of each replica, and the end-to-end tests cut and heal them. [`Wan`] runs many relays as a service
+//! (`tidemark wan`), with the delays of [`distance`] and an HTTP API to change them. It connects the containers of
+//! `docker-compose.yml`, which is in this folder with the other deployment files.
 
 mod damage;
 pub mod distance;

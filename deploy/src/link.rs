@@ -1,4 +1,4 @@
-//! What a way between two nodes is like: how long, how steady, how wide, and whether it is open.
+//! The properties of an emulated link between two nodes: delay, jitter, bandwidth, and whether it is cut.
 //!
 //! ```text
 //! read <= sent (bandwidth) <= sent + delay + jitter <= written     (per chunk of bytes)
@@ -13,20 +13,19 @@ use tokio::time::Instant;
 
 use crate::damage::Damage;
 
-/// A way from one end to the other. Both directions of a relay are alike.
+/// The delay, jitter and bandwidth of a link. Both directions of a relay use the same values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Link {
     /// One-way delay: every byte arrives this much later.
     pub delay: Duration,
-    /// Up to this much more, drawn anew for each chunk. Order is kept: a late chunk holds up those
-    /// behind it, as TCP does.
+    /// The maximum extra delay, chosen at random for each chunk. Order is kept: a late chunk delays those behind it, as in TCP.
     pub jitter: Duration,
     /// Bytes per second that all connections share, per direction. `None`: as fast as the machine.
     pub bytes_per_second: Option<NonZeroU64>,
 }
 
 impl Link {
-    /// A steady, wide way with this one-way delay.
+    /// A link with this one-way delay, no jitter and unlimited bandwidth.
     pub fn with_delay(delay: Duration) -> Self {
         Self {
             delay,
@@ -35,12 +34,12 @@ impl Link {
     }
 }
 
-/// Which way bytes go.
+/// The direction of traffic through a relay.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Direction {
     /// From the side that connects to the relay towards its target.
     ToTarget,
-    /// From the target back.
+    /// From the target back to the side that connected.
     FromTarget,
 }
 
@@ -55,7 +54,7 @@ pub(crate) struct Lane {
 #[derive(Debug)]
 struct Schedule {
     link: Link,
-    /// When the wire has sent all that was given to it.
+    /// When the link will have finished sending all queued bytes.
     wire_free: Instant,
     random: fastrand::Rng,
 }
@@ -82,7 +81,7 @@ impl Lane {
         self.schedule().link = link;
     }
 
-    /// What is done to the bytes on the way.
+    /// Locks and returns the byte corruption state of this direction.
     pub(crate) fn damage(&self) -> parking_lot::MutexGuard<'_, Damage> {
         self.damage.lock()
     }
@@ -95,7 +94,7 @@ impl Lane {
         self.cut.subscribe()
     }
 
-    /// When `bytes` that are sent at `sent` arrive.
+    /// Returns the arrival time of a chunk of `bytes` bytes that is sent at `sent`.
     pub(crate) fn arrival(&self, sent: Instant, bytes: usize) -> Instant {
         let mut schedule = self.schedule();
         let Link {

@@ -1,8 +1,7 @@
-//! One direction of one connection: bytes go in at one end and come out later at the other.
+//! One direction of one connection: forwards bytes with a delay.
 //!
-//! The end of the stream takes the same way as the bytes, so a peer learns of a closed connection
-//! after the delay, and not before the way is open again. Memory is bounded by [`HELD_BYTES_MAX`]:
-//! with so much under way the source is not read, and TCP makes it wait.
+//! The end of the stream is delayed like the bytes, so a peer sees a closed connection only after the delay, and not while the link
+//! is cut. Memory is bounded by [`HELD_BYTES_MAX`]: with that much in flight the source is not read, and TCP applies backpressure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,21 +13,20 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::link::Lane;
 
-/// Most bytes under way per direction of a connection: 180 Mbit/s at a round trip of 180 ms.
+/// The limit on bytes in flight per direction of a connection: 180 Mbit/s at a round trip of 180 ms.
 const HELD_BYTES_MAX: usize = 4 << 20;
-/// Most bytes read at once: what a chunk's arrival is computed for.
+/// The size limit of one read. Each read becomes a chunk with its own arrival time.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Most chunks under way, however small.
+/// The limit on chunks in flight, however small they are.
 const HELD_CHUNKS_MAX: usize = 16 << 10;
 
-/// Bytes, or at the end none, and when they come out.
+/// Bytes in flight, with their arrival time. An empty chunk marks the end of the stream.
 struct Chunk {
     bytes: Bytes,
     arrival: Instant,
 }
 
-/// Moves bytes from `source` to `sink` until the source ends, or the sink takes no more (an error).
-/// Nothing is sent before `established`.
+/// Moves bytes from `source` to `sink` until the source ends, or a write to the sink fails. Nothing is sent before `established`.
 pub(crate) async fn pipe(
     source: impl AsyncRead + Unpin,
     sink: impl AsyncWrite + Unpin,
@@ -56,7 +54,7 @@ async fn take(
     let mut last = established;
     loop {
         let mut buffer = BytesMut::with_capacity(CHUNK_BYTES);
-        // A source that breaks ends like one that closes: what it sent before still arrives.
+        // Treat a read error as the end of the stream, so that the bytes read before it are still delivered.
         let ended = !matches!(source.read_buf(&mut buffer).await, Ok(1..));
         lane.damage().strike(&mut buffer);
         let sent = Instant::now().max(established);
@@ -86,7 +84,7 @@ async fn give(
     let mut cut = lane.cut();
     while let Some(Chunk { mut bytes, arrival }) = held.recv().await {
         if arrival > Instant::now() {
-            // Not otherwise: the timer rounds up to a millisecond.
+            // Sleep only if the chunk is not due yet, because the timer rounds up to a millisecond.
             sleep_until(arrival).await;
         }
         let size = bytes.len();

@@ -1,16 +1,13 @@
-//! A TCP relay that behaves like a long way: delay, jitter, bandwidth, damage, and cuts that can be healed.
+//! A TCP relay that emulates a long-distance link: delay, jitter, bandwidth, corruption, and cuts that can be healed.
 //!
-//! 1. A connection is accepted, and one to the target is made in its stead.
-//! 2. Each direction is a [`pipe`](crate::pipe): chunks are stamped with their time of arrival as they
-//!    come in and written when it has come, in order.
-//! 3. The three-way handshake costs its round trip too: the first bytes leave one round trip after
-//!    the connection was accepted.
+//! 1. The relay accepts a connection, and opens one to the target.
+//! 2. Each direction is a [`pipe`](crate::pipe): each chunk gets an arrival time when it is read, and is written at that time, in order.
+//! 3. The three-way handshake costs a round trip too: the first bytes leave one round trip after the connection was accepted.
 //!
-//! A cut loses nothing, as a cut wire under TCP loses nothing: bytes wait, and so do the ends of
-//! connections and new connections, until it is healed or somebody's deadline passes.
+//! A cut loses no data, as with TCP over a cut wire: bytes, closes and new connections wait until the cut is healed or an endpoint
+//! times out.
 //!
-//! Trap: the side that connects sees an accepted connection even when the target refuses one; it
-//! learns of the refusal by the connection's end.
+//! Trap: the relay accepts a connection even if the target refuses it. The client then only sees the connection close.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,7 +25,7 @@ use crate::link::{Direction, Lane, Link};
 use crate::pipe::pipe;
 use crate::target::Target;
 
-/// Most connections at a time. More wait to be accepted.
+/// The limit on concurrent connections. Further ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 4096;
 
 /// A running relay. Dropping it closes its connections and its listener.
@@ -49,14 +46,14 @@ struct Shared {
     bytes_from_target: AtomicU64,
 }
 
-/// What went through a relay since it was started.
+/// A relay's traffic counters since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Traffic {
     /// Connections accepted.
     pub connections: u64,
     /// Bytes delivered to the target.
     pub bytes_to_target: u64,
-    /// Bytes delivered back.
+    /// Bytes delivered from the target back to the clients.
     pub bytes_from_target: u64,
 }
 
@@ -89,17 +86,17 @@ impl Relay {
         })
     }
 
-    /// Where it listens.
+    /// The address that the relay listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What the way is like now.
+    /// The current delay, jitter and bandwidth.
     pub fn link(&self) -> Link {
         self.shared.to_target.link()
     }
 
-    /// Changes what the way is like, for bytes that are sent from now on.
+    /// Changes the delay, jitter and bandwidth for bytes that are sent from now on.
     pub fn set_link(&self, link: Link) {
         self.shared.to_target.set_link(link);
         self.shared.from_target.set_link(link);
@@ -110,7 +107,7 @@ impl Relay {
         self.shared.lane(direction).set_cut(true);
     }
 
-    /// Lets bytes through again, those that waited first.
+    /// Ends a cut in this direction. The bytes that were held back are delivered first.
     pub fn heal(&self, direction: Direction) {
         self.shared.lane(direction).set_cut(false);
     }
@@ -127,12 +124,12 @@ impl Relay {
         self.heal(Direction::FromTarget);
     }
 
-    /// From now on one byte in so many, on average, arrives as another in this direction. `None`: none does.
+    /// Corrupts one byte in `every`, on average, in this direction. `None` turns corruption off.
     pub fn damage(&self, direction: Direction, every: Option<NonZeroU64>) {
         self.shared.lane(direction).damage().set_every(every);
     }
 
-    /// How many bytes arrived as others in this direction.
+    /// The number of bytes corrupted in this direction.
     pub fn damaged(&self, direction: Direction) -> u64 {
         self.shared.lane(direction).damage().count()
     }
@@ -142,7 +139,7 @@ impl Relay {
         *self.shared.lane(direction).cut().borrow()
     }
 
-    /// What went through so far.
+    /// Returns the traffic counters.
     pub fn traffic(&self) -> Traffic {
         let Shared {
             connections,
@@ -167,7 +164,7 @@ impl Shared {
     }
 }
 
-/// Accepts until it is dropped; its connections end with it.
+/// Accepts connections until this future is dropped, which also closes them.
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
@@ -188,7 +185,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
                     drop(permit);
                 });
             }
-            // Such as too many open files: a pause lets some be closed.
+            // Pause after an error such as too many open files, so that some connections can close.
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -197,11 +194,11 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
-/// One connection, from beginning to end.
+/// Relays one connection until it closes.
 async fn carry(mut from: TcpStream, shared: &Shared) -> io::Result<()> {
     let established = Instant::now() + 2 * shared.to_target.link().delay;
     from.set_nodelay(true)?;
-    // A handshake needs both directions.
+    // Wait until neither direction is cut, because a TCP handshake needs both.
     for lane in [&shared.to_target, &shared.from_target] {
         let _ = lane.cut().wait_for(|cut| !cut).await;
     }

@@ -1,4 +1,4 @@
-//! Where a relay passes connections on to.
+//! The address to which a relay forwards connections.
 
 use std::fmt;
 use std::io;
@@ -6,11 +6,10 @@ use std::net::SocketAddr;
 
 use tokio::net::TcpStream;
 
-/// An address, or a name that is looked up anew for each connection: a container that was started again
-/// may have another address.
+/// An address, or a host name that is resolved for each connection, because a restarted container may have a new address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target {
-    /// It is there.
+    /// A fixed socket address.
     Address(SocketAddr),
     /// `HOST:PORT`.
     Name(String),

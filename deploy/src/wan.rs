@@ -1,12 +1,12 @@
-//! Relays as a service: every way between two regions of a cluster on one machine, changed over HTTP.
+//! Relays as a service: emulates every link between the regions of a cluster on one machine, controlled over HTTP.
 //!
-//! 1. [`WanConfig`] lists the links: where each listens, where it leads, which regions it joins.
-//! 2. [`Wan::start`] starts a [`Relay`] for each, as slow as its regions are [far apart](crate::distance) unless
-//!    the file says otherwise.
+//! 1. [`WanConfig`] lists the links, each with its listen address, its target and its two regions.
+//! 2. [`Wan::start`] starts a [`Relay`] for each. Its delay depends on how [far apart](crate::distance) its regions are, unless the
+//!    file sets one.
 //! 3. [`control`] shows the links and changes them: delay, jitter, bandwidth, cuts.
 //!
-//! What is changed lasts until the process ends; the file is never written. Whoever reaches the HTTP face can cut
-//! the cluster into pieces: it is for trying things out, and belongs on a loopback address.
+//! Changes last until the process exits; the file is never written. Any client of the HTTP API can partition the cluster: the API is
+//! for experiments, and belongs on a loopback address.
 
 mod change;
 mod config;
@@ -25,18 +25,18 @@ use crate::link::{Direction, Link};
 use crate::relay::{Relay, Traffic};
 use crate::target::Target;
 
-/// Links that are up.
+/// A running set of emulated links.
 #[derive(Debug)]
 pub struct Wan {
     links: Vec<WanLink>,
-    /// Held while links are changed: a change is based on what is there.
+    /// Serializes changes to links, because each is a read-modify-write.
     changing: Mutex<()>,
 }
 
 #[derive(Debug)]
 struct WanLink {
     config: LinkConfig,
-    /// As the file has it.
+    /// The link's settings from the configuration file.
     configured: Link,
     relay: Relay,
 }
@@ -50,25 +50,25 @@ pub enum WanError {
     Read {
         /// The file.
         path: std::path::PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// The file is not a list of links.
     #[error("cannot understand the list of links")]
     Parse(#[from] Box<toml::de::Error>),
-    /// There is nothing to do.
+    /// The configuration lists no link.
     #[error("no link is listed")]
     Empty,
-    /// Names tell links apart.
+    /// Two links have the same name.
     #[error("link '{name}' is listed twice")]
     Twice {
         /// The name.
         name: String,
     },
-    /// A name is part of a URL.
+    /// A link's name is invalid. Names are restricted because they appear in URLs.
     #[error("'{name}' is not a link's name: want 1 to 64 ASCII letters, digits, '-' or '_'")]
     Name {
-        /// What was given.
+        /// The invalid name.
         name: String,
     },
     /// Neither the file nor the table of distances has a delay.
@@ -76,19 +76,19 @@ pub enum WanError {
     Distance {
         /// The link.
         name: String,
-        /// One end.
+        /// The region of the side that connects.
         from: Region,
-        /// The other end.
+        /// The region of the target.
         to: Region,
     },
-    /// No way is as long.
+    /// A link's delay or jitter exceeds the limit.
     #[error("link '{name}': {what} is {got:?}, expected at most {max:?}", max = change::DELAY_MAX)]
     TooLong {
         /// The link.
         name: String,
         /// Delay or jitter.
         what: &'static str,
-        /// What was given.
+        /// The configured value.
         got: std::time::Duration,
     },
     /// The link cannot listen.
@@ -96,33 +96,33 @@ pub enum WanError {
     Listen {
         /// The link.
         name: String,
-        /// Where it should.
+        /// The configured listen address.
         listen: String,
-        /// Why it cannot.
+        /// The I/O error.
         source: std::io::Error,
     },
 }
 
-/// A link as it is now.
+/// The current settings and traffic counters of a link.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct LinkState {
-    /// Its name.
+    /// The link's name.
     pub name: String,
     /// The region of the side that connects.
     pub from: Region,
     /// The region of the target.
     pub to: Region,
-    /// Where it listens.
+    /// The address that the link's relay listens on.
     pub listen: SocketAddr,
-    /// Where it leads.
+    /// The `HOST:PORT` that the link forwards to.
     pub target: String,
     /// One-way delay.
     pub delay_ms: f64,
-    /// Up to this much more.
+    /// The maximum random extra delay.
     pub jitter_ms: f64,
-    /// Bytes per second and direction. `null`: as fast as the machine.
+    /// The bandwidth in each direction. `null`: unlimited.
     pub bytes_per_second: Option<std::num::NonZeroU64>,
-    /// What is cut.
+    /// The directions that are cut.
     pub cut: LinkCut,
     /// Connections accepted since the start.
     pub connections: u64,
@@ -172,12 +172,12 @@ impl Wan {
         self.links.iter().map(WanLink::state).collect()
     }
 
-    /// One link.
+    /// Returns the state of the link with this name.
     pub fn state(&self, name: &str) -> Result<LinkState, ChangeError> {
         self.find(name).map(WanLink::state)
     }
 
-    /// Changes one link: what the change does not name stays, or with `reset` becomes as configured.
+    /// Changes one link. Settings that `change` omits keep their value, or with `reset` return to the configured one.
     pub fn change(
         &self,
         name: &str,
@@ -190,7 +190,7 @@ impl Wan {
         Ok(link.state())
     }
 
-    /// Changes all links of a region alike.
+    /// Applies one change to all links that start or end in a region.
     pub fn change_region(
         &self,
         region: &Region,

@@ -1,6 +1,6 @@
 //! The file `clock`, in which a voter keeps the state of its [`SteadyClock`] for its next start.
 //!
-//! The file has a magic, the state as JSON, and the CRC-32 of both. A voter that lacks it goes by the times of its other files.
+//! The file has a magic, the state as JSON, and the CRC-32 of both. If it is missing, the modification times of other files are used.
 
 use std::io;
 use std::sync::Arc;

@@ -18,7 +18,7 @@ pub const HEARTBEAT: Duration = Duration::from_millis(500);
 pub const WRITES_IN_FLIGHT_MAX: usize = 1024;
 /// How long past states of databases are kept.
 pub const HISTORY: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Bytes a day that a voter downloads to test the copy of its history, on average.
+/// Average bytes per day that a voter downloads to test its backup.
 pub const BACKUP_TEST_BYTES: u64 = 512 << 20;
 /// How long a voter in the region `lead_in` must keep up before the leader hands over to it.
 const LEAD_IN_WAIT: Duration = Duration::from_secs(30);
@@ -29,14 +29,14 @@ pub const INLINE_STEPS_MAX: u64 = 2_000;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Voter {
     pub node: NodeId,
-    /// Base URL under which other nodes reach it.
+    /// Base URL under which other nodes reach the voter.
     pub url: String,
 }
 
 /// How a node joins a running cell.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Join {
-    /// Base URL of any of its members.
+    /// Base URL of any member of the cell.
     pub url: String,
     /// The voter whose place this node takes, if any.
     pub replace: Option<NodeId>,
@@ -48,21 +48,21 @@ pub struct PrimaryConfig {
     /// Root of the node's files.
     pub directory: DiskPath,
     pub node: NodeId,
-    /// Identifies this life of the node's disk. It is drawn when `directory` is made, and stored there.
+    /// The random identity of the data directory. It is generated when `directory` is created, and stored in it.
     pub incarnation: Incarnation,
     pub region: Region,
     /// The region in which the leader should be. `None`: any.
     pub lead_in: Option<Region>,
-    /// How long a voter there must keep up before the leader hands over to it. The default is 30 s.
+    /// How long a voter in `lead_in` must keep up before leadership is transferred to it. The default is 30 s.
     pub lead_in_wait: Duration,
     /// Base URL under which other nodes reach this one.
     pub advertise: String,
-    /// The first voters of the cell, including this node. All of them get the same list. If it is empty, this node begins
-    /// alone. The list counts only while the log is empty.
+    /// The first voters of the cell, including this node. All of them get the same list. If it is empty, this node begins alone. The
+    /// list is used only while the log is empty.
     pub voters: Vec<Voter>,
-    /// The cell to join, instead of beginning one. It counts until this node votes.
+    /// The cell to join, instead of starting a new one. Ignored once this node is a voter.
     pub join: Option<Join>,
-    /// The URL of a voter of the home, if this node's cell is another cell of that cluster.
+    /// The URL of a voter of the cluster's home cell, if this node belongs to a different cell.
     pub home: Option<String>,
     /// URLs that replace the addresses of some members, for tunnels or address translation.
     pub via: HashMap<NodeId, String>,
@@ -79,8 +79,7 @@ pub struct PrimaryConfig {
     pub database_bytes_max: Option<u64>,
     /// Size of a log segment, the unit in which the log is purged, in bytes. Default 64 MiB, at least 1.
     pub log_segment_bytes: u64,
-    /// How many entries a cell of several voters keeps in its log for a voter that was away, although they are durable
-    /// without it. The default is 16,384.
+    /// How many already checkpointed log entries a cell of several voters retains for a lagging voter. The default is 16,384.
     pub log_entries_kept: u64,
     /// How many bytes of log are kept for a voter that is further behind. Beyond that it fetches the pages that differ.
     /// The default is 1 GiB.
@@ -91,13 +90,13 @@ pub struct PrimaryConfig {
     pub writes_in_flight_max: usize,
     /// See [`INLINE_STEPS_MAX`].
     pub inline_steps_max: u64,
-    /// See [`HISTORY`]. Zero: none are kept.
+    /// See [`HISTORY`]. Zero disables the history.
     pub history: Duration,
     /// The folder of the history, for this node alone. The default is `archive` in `directory`.
     pub archive: Option<DiskPath>,
-    /// Where else they are copied to. `None`: nowhere.
+    /// The store to which the history is backed up. `None` disables the backup.
     pub backup: Option<BackupStore>,
-    /// See [`BACKUP_TEST_BYTES`]. Zero: the copy is not tested.
+    /// See [`BACKUP_TEST_BYTES`]. Zero disables backup tests.
     pub backup_test_bytes: u64,
     /// Whether the cell is the rehearsal of a recovery. The voter sets this when it starts, from a mark in `directory`.
     pub is_rehearsal: bool,
@@ -150,7 +149,7 @@ impl PrimaryConfig {
         self.join.is_none() && !self.voters.iter().any(others)
     }
 
-    /// This node as a first member of its cell.
+    /// Returns this node's entry in the initial membership of its cell.
     pub(crate) fn this_member(&self) -> (NodeId, Member) {
         let member = Member {
             address: self.advertise.trim_end_matches('/').to_owned(),

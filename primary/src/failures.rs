@@ -14,7 +14,7 @@ pub(crate) fn timed_out(limit: Duration) -> Failure {
     )
 }
 
-/// Clients know SQLite's error for both a full disk and a size limit.
+/// Builds `SQLITE_FULL`, the error that clients expect for both a full disk and a size limit.
 pub(crate) fn full(why: &str) -> Failure {
     let text = format!("database or disk is full: {why}: SQLITE_FULL");
     Failure::new(FailureKind::Sql, text)
@@ -39,7 +39,7 @@ pub(crate) fn unknown(request: Option<RequestId>, why: &str) -> Failure {
     )
 }
 
-/// Waits for `future` until the deadline, and fails with [`timed_out`] then.
+/// Waits for `future`, and fails with [`timed_out`] if the deadline passes first.
 pub(crate) async fn within<F: Future>(deadline: Deadline, future: F) -> Result<F::Output, Failure> {
     let output = deadline.timeout(future).await;
     output.map_err(|_| timed_out(deadline.limit))

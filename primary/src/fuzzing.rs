@@ -19,7 +19,7 @@ pub fn requests(bytes: &[u8]) {
     }
 }
 
-/// Reads the link of a branch's history, which voters also send each other.
+/// Decodes the link from a branch's history to its parent's, which is also a message between voters.
 pub fn link(bytes: &[u8]) {
     if let Ok(link) = tidemark_archive::Link::decode(bytes) {
         assert_eq!(link.encode(), bytes);

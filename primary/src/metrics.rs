@@ -14,22 +14,22 @@ use prometheus_client::registry::{Metric, Registry};
 use tidemark_protocol::LocalId;
 use tidemark_replication::database_metrics::{DatabaseMetrics, MetricClaim};
 
-/// How a wait for a bookmark ended.
+/// The label values for the outcome of a wait for a bookmark.
 const MET: &str = "met";
 const MISSED: &str = "missed";
-/// The label of all other databases.
+/// The label shared by all databases without a counter of their own.
 const OTHER_DATABASES: &str = "other";
 
 /// The stages of a write, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// It waits for earlier writes to the same database.
+    /// The write waits for earlier writes to the same database.
     Queue,
-    /// Its statements run.
+    /// The write's statements run.
     Execute,
-    /// It waits for its commit.
+    /// The write waits for Raft to commit it.
     Replicate,
-    /// It is written to the WAL. Metrics and spans call this stage `flush`.
+    /// The write is added to the WAL. Metrics and spans call this stage `flush`.
     Apply,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Counts, from zero, as part of `registry`.
+    /// Creates the metrics, and registers them in `registry`.
     pub(crate) fn new(registry: &mut Registry) -> Self {
         let stages = Family::<[(&'static str, &'static str); 1], Histogram, fn() -> Histogram>::new_with_constructor(
             || Histogram::new(exponential_buckets(0.000_01, 2.0, 21)),
@@ -100,7 +100,7 @@ impl Metrics {
             kept_pages: Counter::default(),
         };
         let registry = registry.sub_registry_with_prefix("tidemark_primary");
-        // A rate needs something to start from.
+        // Create both series at zero, so that a rate query sees their first increment.
         for outcome in [MET, MISSED] {
             let _ = this.waits.get_or_create(&[("outcome", outcome)]);
         }

@@ -125,7 +125,7 @@ fn read_catalogue(directory: &DiskPath) -> io::Result<(Position, Catalogue)> {
     read.map_err(io::Error::other)
 }
 
-/// Where a database without content stands when a recovered cell begins.
+/// Returns the position at which an empty database starts in a recovered cell.
 fn empty_position(epoch: Epoch) -> Position {
     Position {
         epoch,

@@ -1,4 +1,4 @@
-//! A recovered cell that only rehearses the recovery, beside the living cluster.
+//! A recovered cell that only rehearses the recovery, beside the live cluster.
 //!
 //! `tidemark recover --rehearsal` puts the file `rehearsal` into the new directory before any data, and it stays there. A
 //! voter that finds it ignores every setting that leads to another node or to shared storage. Its first leader makes the cell
@@ -26,7 +26,7 @@ pub fn is_rehearsal(directory: &DiskPath) -> io::Result<bool> {
     Ok(mark.try_exists()? && !mark.is_dir())
 }
 
-/// Returns the settings with which a voter starts. A rehearsal may have been given those of a living voter.
+/// In a rehearsal, clears the settings that reach other nodes or shared storage. They may be copied from a live voter.
 pub(crate) fn confine_rehearsal(config: PrimaryConfig) -> Result<PrimaryConfig, PrimaryError> {
     if !is_rehearsal(&config.directory).map_err(PrimaryError::Restored)? {
         return Ok(config);

@@ -20,16 +20,16 @@ use crate::databases::Databases;
 use crate::leader_tracker::LeaderTracker;
 use crate::replica_record::record_of_connected;
 
-/// The time for confirming that this node leads.
+/// Timeout for confirming that this node leads.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 const UNRECORDED_MAX: usize = 65_536;
 
-/// What the streams share with the task that records their replicas.
+/// The state that replica streams share with the task that records new replicas in the catalogue.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
     /// The replicas that have connected, and that the catalogue has yet to record.
     pub(crate) unrecorded: watch::Sender<BTreeMap<NodeId, ReplicaRecord>>,
-    /// This is locked for writing while a record is removed, so that no stream begins on the strength of that record.
+    /// Write-locked while a replica's record is removed, so that no new stream relies on that record.
     pub(crate) forgetting: RwLock<()>,
 }
 

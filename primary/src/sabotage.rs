@@ -1,4 +1,4 @@
-//! Guarantees that a test can make this crate break, to see that the checkers notice.
+//! Deliberate bugs that a test can turn on, to verify that the checkers detect them.
 //!
 //! Each function returns `false` unless a test has turned its fail point on. Other builds have no fail points.
 
@@ -13,7 +13,7 @@ pub(crate) fn opens_gate_early() -> bool {
     false
 }
 
-/// A repeated request is taken for a new one.
+/// A retried request is treated as a new one.
 pub(crate) fn forgets_requests() -> bool {
     fail_point!("sabotage::retry", |_| true);
     false
@@ -25,13 +25,13 @@ pub(crate) fn ignores_lease() -> bool {
     false
 }
 
-/// A voter believes its own wall clock.
+/// A voter uses its own wall clock instead of the cell's time.
 pub(crate) fn believes_wall_clock() -> bool {
     fail_point!("sabotage::clock", |_| true);
     false
 }
 
-/// A branch gets its name first, as in the second 0.1.0, and its content does not come.
+/// A branch gets its name first, as in the second 0.1.0, and its content is withheld.
 pub(crate) fn holds_back_content() -> bool {
     fail_point!("primary::before_fill", |_| true);
     false
@@ -43,19 +43,19 @@ pub(crate) fn writes_on_old_states() -> bool {
     false
 }
 
-/// Writes that waited for a move run although the database is given away.
+/// Writes that waited for a move run although the database has moved to another cell.
 pub(crate) fn writes_after_a_move() -> bool {
     fail_point!("sabotage::move_writer", |_| true);
     false
 }
 
-/// A copy reads its template before it reserves its name.
+/// Creation from a template reads the template before it reserves the new name.
 pub(crate) fn reads_template_first() -> bool {
     fail_point!("sabotage::template", |_| true);
     false
 }
 
-/// Keeps a copy that has read its template waiting, until the test turns the point off.
+/// Pauses a creation after it has read its template, until the test turns the fail point off.
 pub(crate) async fn wait_after_template() {
     fn is_held() -> bool {
         fail_point!("primary::after_template", |_| true);

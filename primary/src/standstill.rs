@@ -1,4 +1,4 @@
-//! Work on a whole database may take long. It fails when it stands still.
+//! Timeouts for long work on a whole database, which fails if it stalls.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use tokio::time::{Instant, timeout};
 
 use crate::failures::within;
 
-/// The time between two looks at the progress.
+/// The interval between progress checks.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A commit shows no progress. So that of a restore gets a second more for this many pages: 1 MiB.
+/// A commit reports no progress, so a restore's commit gets one extra second per this many pages (1 MiB).
 const PAGES_PER_SECOND_MIN: u64 = 256;
 
-/// The deadline for a transaction of this many pages, which shows no progress either.
+/// Returns the deadline for committing a transaction of this many pages.
 pub(crate) fn for_commit(deadline: Deadline, pages: usize) -> Deadline {
     at_most(
         deadline,
@@ -23,7 +23,7 @@ pub(crate) fn for_commit(deadline: Deadline, pages: usize) -> Deadline {
     )
 }
 
-/// The deadline for a step that shows no progress.
+/// Caps the deadline for a step that cannot report progress.
 pub(crate) fn one_step(deadline: Deadline) -> Deadline {
     at_most(deadline, DEADLINE_MAX)
 }
@@ -33,8 +33,8 @@ pub(crate) fn at_most(deadline: Deadline, limit: Duration) -> Deadline {
     std::cmp::min_by_key(deadline, Deadline::after(limit), |it| it.expires)
 }
 
-/// Waits for `work` until the deadline, or until `progress` has given the same number for [`DEADLINE_MAX`]. The work must
-/// change nothing, because the failure says so.
+/// Waits for `work` until the deadline, or until `progress` has not changed for [`DEADLINE_MAX`]. The work must change nothing,
+/// because the timeout error reports that nothing changed.
 pub(crate) async fn while_moving<F: Future>(
     deadline: Deadline,
     progress: impl Fn() -> u64,

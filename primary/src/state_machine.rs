@@ -29,14 +29,14 @@ use tidemark_protocol::{LocalId, Position, Transaction};
 use crate::databases::{Databases, DatabasesError, Installer};
 use crate::pipeline::DatabaseHandle;
 
-/// Before a purge, at least this many databases checkpoint together. If all did, they would take the disk from the log,
-/// and each writer would wait for all others.
+/// The least number of databases that checkpoint concurrently before a log purge. If all did, they would starve the log of disk
+/// bandwidth, and each writer would wait for all others.
 const AT_ONCE_MIN: usize = 2;
-/// At most this many do, because each takes a SQL thread and file handles.
+/// The most databases that checkpoint concurrently. Each takes a SQL thread and file handles.
 const AT_ONCE_MAX: usize = 32;
 /// More databases checkpoint together if it would otherwise take more rounds than this.
 const ROUNDS_MAX: usize = 100;
-/// After this time as many as possible checkpoint together. One may wait for a write lock, while the log grows.
+/// After this time, checkpoints run at full concurrency, because one may be waiting for a write lock while the log grows.
 const ROUNDS_WITHIN: Duration = Duration::from_secs(5);
 /// The action that the error names if a database does not become durable.
 const PERSIST: &str = "persist a database";
@@ -81,7 +81,7 @@ impl StateMachine {
         installer: Installer,
     ) -> Self {
         for database in committed.positions.keys() {
-            // It was deleted after the last persist, so the replay can skip it.
+            // A database without files was deleted after the manifest was saved, so the replay can skip it.
             if !databases.has(*database) {
                 databases.mark_gone(*database);
             }
@@ -102,14 +102,14 @@ impl StateMachine {
         let committed = known.copied().unwrap_or_else(genesis_position);
         if committed != header.base {
             if self.databases.is_gone(header.database) {
-                // Its earlier transactions were skipped too.
+                // The mismatch is expected: a deleted database's earlier transactions were skipped too.
                 return Ok(());
             }
             tracing::warn!(
                 database = %header.database, base = %header.base, %committed,
                 "a transaction does not start at the committed position and changes nothing"
             );
-            // Do not open it. A deleted database would get files again, and a sleeping one has no writer that waits.
+            // Do not open the database. A deleted one would get files again, and a closed one has no waiting writer.
             if let Some(handle) = self.databases.get(header.database) {
                 handle.refused(header.next, "its database moved on without it");
             }
@@ -132,16 +132,16 @@ impl StateMachine {
             return Ok(());
         }
         if let Some(archive) = &self.archive {
-            // This comes before the files change, because the history may not have their present state yet.
+            // Archive before the files change, because the history may still need to copy their current state.
             archive.record(&handle, &transaction).await;
         }
-        // The writer comes first, so that it knows every transaction that a replica can show.
+        // Queue for the writer before the feed, so that the writer has every transaction that a replica can show.
         handle.enqueue_committed(transaction.clone()).await;
         self.databases.context.feed.push(transaction);
         Ok(())
     }
 
-    /// Commits the first state of a database, which each voter was to copy by itself. One that has not must fetch it.
+    /// Commits the initial state of a branch, which each voter should have copied locally. A voter that has not must fetch it.
     async fn apply_copy(&self, handle: &DatabaseHandle, first: Position) {
         let database = handle.id();
         // A repair needs the committed position, also if the copy was made and is damaged since.
@@ -159,7 +159,8 @@ impl StateMachine {
 
 /// Makes a database durable in its own files, at least up to `committed`.
 ///
-/// One that was deleted meanwhile must be removed instead. A start skips the databases of the manifest that have no files.
+/// For a database that was deleted meanwhile, waits for its removal instead. Startup skips the databases of the manifest that have no
+/// files.
 async fn persist_database(
     databases: &Databases,
     database: LocalId,
@@ -293,7 +294,7 @@ impl Machine for StateMachine {
                 persist_database(&databases, database, committed)
             });
             let answers = in_rounds(each, at_once).await;
-            // This comes after the databases, because it may sync the whole disk. It runs even if one failed, since the
+            // Sync the archive after the databases, because it may sync the whole disk. Do so even if one of them failed, since the
             // node may be stopping.
             if let Some(archive) = archive {
                 archive.sync(committed.index.map(|index| index.0)).await;

@@ -35,7 +35,7 @@ pub(crate) async fn start_with_database() -> (TempDir, Arc<Primary>, Arc<Databas
     (directory, primary, handle, term)
 }
 
-/// Longest that anything here may take.
+/// The timeout for every operation in these tests.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 pub(crate) const TABLE: &str = "CREATE TABLE t(n)";
@@ -85,12 +85,12 @@ impl Clock for Ticking {
     }
 }
 
-/// As [`start`], with a clock that goes.
+/// Like [`start`], with a clock that advances.
 pub(crate) async fn start_in_time(directory: &DiskPath) -> Arc<Primary> {
     start_by(directory, Arc::default()).await
 }
 
-/// As [`start`], by this clock.
+/// Like [`start`], with the given clock.
 pub(crate) async fn start_by(directory: &DiskPath, clock: Arc<Ticking>) -> Arc<Primary> {
     start_changed(directory, clock, |_| ()).await
 }
@@ -255,7 +255,7 @@ struct GateState {
 }
 
 impl Gate {
-    /// On the runtime that runs the caller.
+    /// Creates an open gate that runs jobs on the caller's runtime.
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             runtime: Handle::current(),

@@ -2,7 +2,7 @@
 //!
 //! 1. The voter registers the databases that have files. When one is opened, its checksum identifies its position.
 //! 2. Consensus starts, and replays the log from the manifest.
-//! 3. The voter begins the cell, finds it or joins it ([`crate::membership`]).
+//! 3. The voter bootstraps or joins the cell, if necessary ([`crate::membership`]).
 //! 4. Whenever it wins an election and the first entry of its term is applied, it begins to serve ([`crate::leader`]).
 
 #[cfg(test)]
@@ -50,7 +50,7 @@ use crate::rehearsal::confine_rehearsal;
 use crate::replication_source::{Arrivals, VoterSource};
 use crate::state_machine::StateMachine;
 
-/// The time for the last checkpoint at a graceful stop.
+/// Timeout for the last checkpoint of a graceful shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 
 /// A voter of a cell.
@@ -69,7 +69,7 @@ pub struct Primary {
     shipper: Arc<Shipper>,
     /// Whether this voter has caught up since it started. It stays true, or one large transaction would make all voters unready.
     caught_up: AtomicBool,
-    /// It is notified when something of an erased database was found here.
+    /// Notified when leftover data of an erased database is found on this node.
     remains_found: tokio::sync::Notify,
     arrivals: Arc<Arrivals>,
     stop: CancellationToken,
@@ -241,7 +241,7 @@ impl Primary {
         })
     }
 
-    /// Returns what this node knows of the cells, which it shares with its gateway.
+    /// Returns this node's directory of cells, which it shares with its gateway.
     pub fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.catalogue.directory)
     }
@@ -267,7 +267,7 @@ impl Primary {
         Arc::new(VoterPast(Arc::clone(&self.history)))
     }
 
-    /// Reads this voter's copy of the registry, and counts what it has yet to tell the home.
+    /// Reads this voter's copy of the registry, and counts the entries in its outbox for the home cell.
     pub async fn names(&self) -> Result<tidemark_cells::Names, tidemark_protocol::Failure> {
         self.resources.cluster.names().await
     }
@@ -315,7 +315,7 @@ impl Primary {
                 tracing::warn!(%error, "no last checkpoint; the log makes up for it at the next start");
             }
             self.consensus.stop().await;
-            // If the disk hangs, the next start goes by a time of up to a minute ago.
+            // Ignore a timeout: if the disk hangs, the next start uses a stored time that is up to a minute old.
             let _ = tokio::time::timeout(STOP_DEADLINE, self.membership.store_last_time()).await;
             self.tasks.abort();
             if !self.databases.close(STOP_DEADLINE).await {

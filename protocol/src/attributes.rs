@@ -1,13 +1,13 @@
-//! What a catalogue records about a database beside its row: who may use it, and which databases its content came from.
+//! Extra catalogue data about a database: who may use it, and which databases its content came from.
 //!
-//! Few databases have any of this. It moves with its database, and stays as long as the record of its deletion.
+//! Few databases have attributes. They move with their database, and are kept as long as the record of its deletion.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::DatabaseId;
 use crate::rights::{Right, Rights};
 
-/// A branch remembers this many of its ancestors: the oldest, and the nearest.
+/// The most ancestors that a branch records. The oldest one and the nearest ones are kept.
 const ANCESTORS_MAX: usize = 32;
 
 /// What tokens without the right `administer` may do with a database, at most.
@@ -19,12 +19,12 @@ pub enum DatabaseAccess {
     Full,
     /// Reading only.
     Read,
-    /// Nothing.
+    /// No access.
     None,
 }
 
 impl DatabaseAccess {
-    /// Returns its name in the API.
+    /// Returns the access level's name in the API.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Full => "full",
@@ -33,7 +33,7 @@ impl DatabaseAccess {
         }
     }
 
-    /// Returns what is left of a token's rights.
+    /// Restricts a token's `granted` rights to this access level.
     pub fn limit(self, granted: Rights) -> Rights {
         match self {
             Self::Full => granted,
@@ -50,22 +50,22 @@ pub struct Restrictions {
     /// Whether the database is suspended.
     #[serde(skip_serializing_if = "is_default")]
     pub access: DatabaseAccess,
-    /// How often its tokens were rotated. A token that names a lower generation has no rights on it.
+    /// How often the database's tokens were rotated. A token with a lower generation has no rights on the database.
     #[serde(skip_serializing_if = "is_default")]
     pub token_generation: u32,
 }
 
-/// The catalogue's setting `attributes/` of a database.
+/// A database's attributes, as stored in the catalogue's setting `attributes/`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attributes {
-    /// What limits its tokens.
+    /// The restrictions on the database's tokens.
     #[serde(flatten)]
     pub restrictions: Restrictions,
-    /// The UUID that it had before it was first undeleted.
+    /// The database's original UUID, from before its first undeletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_uuid: Option<DatabaseId>,
-    /// The first UUIDs of the database that it is a branch of, and of that one's ancestors, oldest first.
+    /// For a branch: the original UUIDs of its parent and of the parent's ancestors, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<DatabaseId>,
 }
@@ -76,12 +76,12 @@ impl Attributes {
         is_default(self)
     }
 
-    /// Returns the value of the setting.
+    /// Serializes the attributes for the catalogue.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("plain data")
     }
 
-    /// Returns the attributes of a branch of the database that has these and this UUID.
+    /// Returns the attributes for a new branch of this database, whose UUID is `uuid`.
     pub fn of_branch(&self, uuid: DatabaseId) -> Self {
         let mut ancestors = self.ancestors.clone();
         if ancestors.len() >= ANCESTORS_MAX {
@@ -94,7 +94,7 @@ impl Attributes {
         }
     }
 
-    /// Returns the attributes with which the database that had these and this UUID is undeleted.
+    /// Returns the attributes that this database gets when it is undeleted. `uuid` is its UUID before that.
     pub fn of_undeleted(&self, uuid: DatabaseId) -> Self {
         Self {
             first_uuid: self.first_uuid.or(Some(uuid)),

@@ -60,34 +60,34 @@ pub enum BookmarkError {
     /// Too short or too long.
     #[error("bookmark has {got} characters, expected {want}", want = Bookmark::TEXT_LENGTH)]
     Length {
-        /// Characters given.
+        /// The actual number of characters.
         got: usize,
     },
     /// A dash is missing or misplaced.
     #[error("bookmark has '{found}' at offset {offset}, expected '-'")]
     Dash {
-        /// Where, in bytes.
+        /// The byte offset in the text.
         offset: usize,
-        /// What stands there.
+        /// The character found at `offset`.
         found: char,
     },
     /// Something that is not a lowercase hex digit.
     #[error("bookmark has '{found}' at offset {offset}, expected a lowercase hex digit")]
     Digit {
-        /// Where, in bytes.
+        /// The byte offset in the text.
         offset: usize,
-        /// What stands there.
+        /// The character found at `offset`.
         found: char,
     },
-    /// It was issued for another database.
+    /// The bookmark was issued for another database.
     #[error("bookmark belongs to another database: tag {got:08x}, this one is {expected:08x}")]
     ForeignDatabase {
         /// The tag in the bookmark.
         got: u32,
-        /// The tag of the database that was asked.
+        /// The tag of the requested database.
         expected: u32,
     },
-    /// This cluster did not issue it, or it was damaged on the way.
+    /// The bookmark was issued by another cluster, or is corrupt.
     #[error("bookmark fails its check: it was damaged, or issued by another cluster")]
     Forged,
 }
@@ -101,7 +101,7 @@ pub struct Bookmark {
 }
 
 impl Bookmark {
-    /// Characters of the text form.
+    /// The length of a bookmark's text.
     pub const TEXT_LENGTH: usize = 8 + 1 + 8 + 1 + 8 + 1 + 32;
     const DASHES: [usize; 3] = [8, 17, 26];
 
@@ -152,7 +152,7 @@ impl Bookmark {
 
     /// The text form.
     pub fn text(&self) -> [u8; Self::TEXT_LENGTH] {
-        // Every answer has a bookmark, and `format!` would cost as much as all its other headers.
+        // Encoded by hand: every response has a bookmark, and `format!` would cost as much as all other headers together.
         let mut text = [b'-'; Self::TEXT_LENGTH];
         let mut put = |at: usize, digits: [u8; 8]| text[at..at + 8].copy_from_slice(&digits);
         put(0, hex(self.position.epoch.0.into()));
@@ -228,10 +228,10 @@ impl<'de> Deserialize<'de> for Bookmark {
     }
 }
 
-/// The eight hex digits of the low half of `value`, all at once.
+/// Encodes the low 32 bits of `value` as eight hex digits, without a loop.
 fn hex(value: u64) -> [u8; 8] {
     const EACH: u64 = 0x0101_0101_0101_0101;
-    // One digit's value in each byte.
+    // Spread the nibbles out, one per byte.
     let spread = (value & 0xffff_0000) << 16 | value & 0xffff;
     let spread = (spread | spread << 8) & 0x00ff_00ff_00ff_00ff;
     let spread = (spread | spread << 4) & (15 * EACH);

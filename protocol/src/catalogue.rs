@@ -13,7 +13,7 @@ pub use self::origin::Origin;
 use crate::attributes::Attributes;
 use crate::id::{DatabaseId, LocalId};
 
-/// What the name of a database begins with that has no content yet. No request can say it, and it sorts before all that can.
+/// The name prefix of a database that has no content yet. It is invalid in requests, and sorts before all valid names.
 const UNFINISHED: char = '/';
 
 /// One database as the catalogue lists it.
@@ -23,39 +23,39 @@ pub struct CatalogueEntry {
     pub id: LocalId,
     /// The identifier that clients know. It never changes.
     pub uuid: DatabaseId,
-    /// How often it has moved.
+    /// How many times the database has moved between cells.
     pub moves: u32,
-    /// Its name, unique.
+    /// The database's unique name.
     pub name: String,
-    /// ISO 8601 with milliseconds and `Z`.
+    /// The creation time, in ISO 8601 with milliseconds and `Z`.
     pub created_at: String,
-    /// As given at creation, lowercase.
+    /// The location hint given at creation, in lowercase.
     pub primary_location_hint: Option<String>,
-    /// As given at creation.
+    /// The jurisdiction given at creation.
     pub jurisdiction: Option<String>,
-    /// Whether replicas hold it.
+    /// Whether replicas keep copies of the database.
     pub replicated: bool,
-    /// The bytes that its file may grow to. Without this, the default of its cell holds.
+    /// The maximum file size in bytes. `None`: the cell's default applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
-    /// Who may use it, and where its content came from.
+    /// The database's access restrictions and ancestry.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
 }
 
 impl CatalogueEntry {
-    /// What a database is called until it has the content that it begins with: `/UUID/NAME`. Nodes hold it by then, and
-    /// no request finds it.
+    /// Returns a database's temporary name until it has its initial content: `/UUID/NAME`. Nodes already store it under that name,
+    /// but requests cannot find it.
     pub fn unfinished_name(database: LocalId, name: &str) -> String {
         format!("{UNFINISHED}{database}{UNFINISHED}{name}")
     }
 
-    /// Whether it has moved, so that its local id is not its UUID.
+    /// Whether the database has moved between cells, so that its local id differs from its UUID.
     pub fn has_moved(&self) -> bool {
         self.id != LocalId::first(self.uuid)
     }
 
-    /// Whether it lacks its content.
+    /// Whether the database still lacks its initial content.
     #[inline]
     pub fn is_unfinished(&self) -> bool {
         self.name.starts_with(UNFINISHED)
@@ -67,18 +67,18 @@ impl CatalogueEntry {
         self.name.starts_with(HIDDEN)
     }
 
-    /// Why it is hidden, if it is.
+    /// Returns why the entry is hidden from requests, or `None` if it is not.
     pub fn hidden(&self) -> Option<Hidden> {
         Hidden::of_name(&self.name)
     }
 
-    /// Whether requests find it: it is neither unfinished nor hidden.
+    /// Whether requests can find the database: it is neither unfinished nor hidden.
     #[inline]
     pub fn is_visible(&self) -> bool {
         !self.name.starts_with([UNFINISHED, HIDDEN])
     }
 
-    /// The name that it has, or is to have.
+    /// Returns the database's name without the prefix of an unfinished or hidden entry.
     pub fn final_name(&self) -> &str {
         let parts = self.name.rsplit_once(UNFINISHED);
         parts.map_or(&self.name, |(_, name)| name)

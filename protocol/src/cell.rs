@@ -10,16 +10,16 @@ use serde::{Deserialize, Serialize};
 use crate::clock::ClockReading;
 use crate::id::{Incarnation, NodeId, Region, Term};
 
-/// Where a node of the cell tells of itself.
+/// The endpoint at which a member reports its identity and its view of the cell.
 pub const CELL_PATH: &str = "/tidemark/v1/cell";
-/// Where a node asks to become a voter.
+/// The endpoint for a node's request to become a voter.
 pub const JOIN_PATH: &str = "/tidemark/v1/cell/join";
-/// Where an operator has a node leave.
+/// The endpoint for removing a member.
 pub const REMOVE_PATH: &str = "/tidemark/v1/cell/remove";
-/// Where an operator has the leader hand over.
+/// The endpoint for transferring leadership.
 pub const TRANSFER_PATH: &str = "/tidemark/v1/cell/transfer";
 
-/// Longest round trip between two voters for which the times of heartbeats and elections are made, in milliseconds.
+/// The longest round trip between voters that the heartbeat and election timeouts are designed for, in milliseconds.
 pub const ROUND_TRIP_MS_MAX: u64 = 80;
 
 /// The cell as one of its nodes sees it. Log positions are indices; they count entries.
@@ -27,11 +27,11 @@ pub const ROUND_TRIP_MS_MAX: u64 = 80;
 pub struct CellStatus {
     /// Newest term known.
     pub term: Term,
-    /// Who leads it, if known.
+    /// The leader of `term`, if known.
     pub leader: Option<NodeId>,
-    /// Everybody who votes or is about to, by id.
+    /// All voters and learners, ordered by id.
     pub members: Vec<CellMember>,
-    /// Whether a change of the voters is on its way.
+    /// Whether a membership change is in progress.
     pub changing: bool,
     /// Last entry known to be committed.
     pub committed: Option<u64>,
@@ -39,12 +39,12 @@ pub struct CellStatus {
     pub applied: Option<u64>,
     /// Size of the log on disk.
     pub log_bytes: u64,
-    /// Round trips between the members, as far as they were measured lately.
+    /// The recently measured round-trip times between members.
     #[serde(default)]
     pub round_trips: Vec<RoundTrip>,
 }
 
-/// How long one member waits for an answer of another one.
+/// The round-trip time between two members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RoundTrip {
     /// The member that measured.
@@ -60,30 +60,30 @@ pub struct RoundTrip {
 pub struct CellMember {
     /// The node.
     pub node: NodeId,
-    /// The life of its data directory: another one under the same id is not this member.
+    /// The random identity of the node's data directory. A node with the same id but another incarnation is not this member.
     pub incarnation: Incarnation,
-    /// Base URL under which the others reach it.
+    /// The base URL at which other members reach this one.
     pub url: String,
-    /// Whether it votes. Otherwise it is joining.
+    /// Whether the member votes. Otherwise it is a learner that is joining.
     pub voter: bool,
-    /// Last entry it is known to have. Only the leader knows.
+    /// The index of the last entry that the member is known to have. Only the leader reports it.
     pub matched: Option<u64>,
-    /// Entries that it lacks. Only the leader knows.
+    /// The number of log entries that the member lacks. Only the leader reports it.
     pub behind: Option<u64>,
-    /// Milliseconds since it last answered. Only the leader knows.
+    /// Milliseconds since the member last responded. Only the leader reports it.
     pub silent_ms: Option<u64>,
-    /// Its region, if that is known.
+    /// The member's region, if known.
     #[serde(default)]
     pub region: Option<Region>,
-    /// The region in which it wants the leader, if it names one.
+    /// The member's preferred region for the leader, if configured.
     #[serde(default)]
     pub lead_in: Option<Region>,
-    /// Jurisdictions that databases of the cell have, and in which its region does not lie.
+    /// The jurisdictions of the cell's databases that do not include this member's region.
     #[serde(default)]
     pub outside: Vec<String>,
 }
 
-/// A first voter, as the configuration lists it.
+/// One of the cell's initial voters, as the configuration lists it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct CellVoter {
     /// The node.
@@ -92,43 +92,43 @@ pub struct CellVoter {
     pub url: String,
 }
 
-/// What a node tells another that begins, joins or looks for its cell.
+/// A node's description of itself, for peers that bootstrap, join or look for its cell.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CellIntroduction {
     /// The node that answers.
     pub node: NodeId,
-    /// The life of its data directory.
+    /// The random identity of the node's data directory.
     pub incarnation: Incarnation,
-    /// The first voters as it was told them, by id.
+    /// The initial voters in the node's configuration, ordered by id.
     pub voters: Vec<CellVoter>,
-    /// Whether its log has a beginning: it is, or was, part of a cell.
+    /// Whether the node's log is initialized, so that it is or was part of a cell.
     pub initialized: bool,
-    /// Newest term it knows.
+    /// The newest term that the node has seen.
     pub term: Term,
-    /// Whether it leads that term.
+    /// Whether the node is the leader of `term`.
     pub leading: bool,
-    /// Base URL of the leader, if it knows one.
+    /// The leader's base URL, if known.
     pub leader_url: Option<String>,
-    /// The members it knows of.
+    /// The node's view of the membership.
     pub members: Vec<CellMember>,
-    /// Where it is. Versions 0.1.0 do not say.
+    /// The node's region information. Versions 0.1.0 omit it.
     #[serde(default)]
     pub location: Option<CellLocation>,
-    /// Whether it makes a backup. Versions before 0.3.0 do not say.
+    /// Whether the node makes backups. Versions before 0.3.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<bool>,
-    /// Whether its version can be part of a cluster of several cells.
+    /// Whether the node's version supports clusters of several cells.
     #[serde(default)]
     pub knows_cells: bool,
-    /// The room on its disk. Versions before 0.3.0 do not say.
+    /// The node's free disk space. Versions before 0.3.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room: Option<VoterRoom>,
-    /// Its clocks. Versions before 0.4.0 do not say.
+    /// The node's clock readings. Versions before 0.4.0 omit them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<ClockReading>,
 }
 
-/// How many bytes of its disk a voter can give to writes.
+/// A voter's free disk space for writes, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VoterRoom {
     /// For writes that make a database larger.
@@ -137,65 +137,65 @@ pub struct VoterRoom {
     pub for_changes: u64,
 }
 
-/// What a member tells the others about regions.
+/// The region information that a member reports to the others.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CellLocation {
-    /// The region.
+    /// The member's region.
     pub region: Region,
-    /// The region in which it wants the leader, if it names one.
+    /// The member's preferred region for the leader, if configured.
     pub lead_in: Option<Region>,
-    /// The round trips that it has measured.
+    /// The round-trip times that the member has measured.
     pub round_trips: Vec<RoundTrip>,
-    /// The members' regions as its catalogue records them.
+    /// All members' regions, as recorded in this member's catalogue.
     pub recorded: BTreeMap<Incarnation, Region>,
-    /// The jurisdictions of the databases in its catalogue.
+    /// The jurisdictions of the databases in this member's catalogue.
     pub jurisdictions: BTreeSet<String>,
 }
 
-/// A node asks to become a voter. It asks again until it is one.
+/// A node's request to become a voter. The node repeats it until it is one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The node.
     pub node: NodeId,
-    /// The life of its data directory.
+    /// The random identity of the node's data directory.
     pub incarnation: Incarnation,
-    /// Base URL under which the others reach it.
+    /// The base URL at which other members reach the node.
     pub url: String,
-    /// The voter whose place it takes, if any.
+    /// The voter that the node replaces, if any.
     pub replace: Option<NodeId>,
-    /// The region. Versions 0.1.0 do not say.
+    /// The node's region. Versions 0.1.0 omit it.
     #[serde(default)]
     pub region: Option<Region>,
-    /// Whether its version can be part of a cluster of several cells.
+    /// Whether the node's version supports clusters of several cells.
     #[serde(default)]
     pub knows_cells: bool,
 }
 
-/// How far a joining node is.
+/// The progress of a joining node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JoinState {
-    /// It gets the log and does not vote yet.
+    /// The node receives the log, but does not vote yet.
     Learner,
-    /// It votes.
+    /// The node votes.
     Voter,
 }
 
 /// The leader's answer to a [`JoinRequest`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct JoinAnswer {
-    /// How far it is.
+    /// The joining node's progress.
     pub state: JoinState,
-    /// Entries that it lacks; `None` as long as nothing is known to have reached it.
+    /// The number of log entries that the node lacks. `None` until it is known to have received any.
     pub behind: Option<u64>,
 }
 
-/// An operator has a node leave the cell.
+/// An operator's request to remove a node from the cell.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RemoveRequest {
     /// The node.
     pub node: NodeId,
-    /// Even if those who stay would have no majority alive.
+    /// Remove the node even if the remaining voters would have no live majority.
     #[serde(default)]
     pub force: bool,
 }
@@ -203,36 +203,36 @@ pub struct RemoveRequest {
 /// The cell's members after a change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RemoveAnswer {
-    /// Who is left, by id.
+    /// The remaining members, ordered by id.
     pub members: Vec<CellMember>,
 }
 
-/// An operator has the leader hand over.
+/// An operator's request to transfer leadership.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TransferRequest {
-    /// To this voter; `None`: to the one that has most.
+    /// The voter that should lead. `None`: the most up-to-date one.
     #[serde(default)]
     pub to: Option<NodeId>,
 }
 
-/// Who leads now.
+/// The response to a leadership transfer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TransferAnswer {
     /// The new leader.
     pub leader: NodeId,
 }
 
-/// Why the cell refuses: a code for programs and a text for people.
+/// The error response to a membership request: a code for programs and a message for people.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct CellRefusal {
-    /// What the caller can do about it.
+    /// The kind of error, which determines what the caller can do.
     pub code: CellRefusalCode,
-    /// What is wrong, naming the thing and both values.
+    /// A description of the error for people.
     pub message: String,
 }
 
-/// What kind of refusal it is.
+/// The kinds of errors of membership requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -243,19 +243,19 @@ pub enum CellRefusalCode {
     Unauthenticated,
     /// This node does not lead; `tidemark-leader` says who does, if that is known.
     NotLeader,
-    /// The id belongs, or belonged, to another life of a data directory. Take a new one.
+    /// The node id is or was used with another data directory. Choose a new id.
     IdUsed,
     /// The cell has as many voters as it may have. Replace or remove one.
     Full,
     /// No such member.
     NoMember,
-    /// It is the only voter.
+    /// The node to remove is the only voter.
     LastVoter,
-    /// Those who stay would have no majority alive. `force` does it all the same.
+    /// The remaining voters would have no live majority. `force` overrides this.
     NoQuorum,
-    /// Another change is on its way. Try again later.
+    /// Another membership change is in progress. Retry later.
     Changing,
-    /// It was not done in time; it may be done yet. Ask again.
+    /// The request timed out, but may still take effect. Retry.
     TimedOut,
     /// A fault of the server.
     Internal,
@@ -274,7 +274,7 @@ impl CellRefusalCode {
         }
     }
 
-    /// Whether asking again, unchanged, can help.
+    /// Whether retrying the same request can succeed.
     pub const fn retryable(self) -> bool {
         matches!(
             self,

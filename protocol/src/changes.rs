@@ -1,4 +1,4 @@
-//! The stream of changed rows: what a consumer asks for, what it receives, and what the gateway needs of its node.
+//! Change streams: a consumer's request, the messages that it receives, and the traits that the gateway calls.
 
 mod cursor;
 mod message;
@@ -32,18 +32,18 @@ impl std::fmt::Debug for dyn ChangeSource {
 pub enum Opened {
     /// This node serves the request.
     Stream(Box<dyn ChangeStream>),
-    /// The gateway must relay it.
+    /// The gateway must relay the stream from the leader.
     Forward(Forward),
 }
 
 /// This node cannot serve a cursor, so the gateway must relay the stream from the database's leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Forward {
-    /// This node can take over once the cursor [has reached](Cursor::has_reached) this bookmark. `None`: it cannot tell when.
+    /// This node can take over once the cursor [has reached](Cursor::has_reached) this bookmark. `None`: unknown.
     pub until: Option<Bookmark>,
 }
 
-/// One consumer's stream. Nothing queues for it: a message is made when it is asked for.
+/// One consumer's change stream. It has no queue: each message is built on demand.
 #[async_trait]
 pub trait ChangeStream: Send + std::fmt::Debug + 'static {
     /// Waits for the next item. It is cancel-safe. A failure, [`Item::End`] and [`Item::Forward`] end the stream.
@@ -55,14 +55,14 @@ pub trait ChangeStream: Send + std::fmt::Debug + 'static {
 pub enum Item {
     /// A transaction, a part of one or of a snapshot, or a heartbeat.
     Changes {
-        /// The stream resumes after this message with this cursor.
+        /// The cursor with which to resume after this message.
         cursor: Cursor,
-        /// The number of changes in it.
+        /// The number of changes in the message.
         rows: u64,
         /// A whole [`Message::Changes`], without a line break.
         json: Bytes,
     },
-    /// This node has lost its source. The text says how.
+    /// This node has lost contact with the leader that it follows. The text gives the cause.
     Stale(String),
     /// The stream has reached `until`.
     End(Cursor),

@@ -1,4 +1,4 @@
-//! What voters tell each other of their clocks, and what a cell records when its time was corrected.
+//! The clock readings that voters exchange, and the record of a correction to a cell's time.
 
 use std::ops::RangeInclusive;
 
@@ -10,11 +10,11 @@ pub const TOLERANCE_MS: u64 = 1000;
 /// A voter's clocks at one instant, in milliseconds since 1970.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockReading {
-    /// The wall clock of its machine.
+    /// The wall clock of the voter's machine.
     pub wall_ms: u64,
-    /// The cell's time, if the voter has learned it since it started.
+    /// The cell's agreed time, if the voter has confirmed it since starting.
     pub cell_ms: Option<u64>,
-    /// The steps that the voter has not yet seen in the catalogue.
+    /// The clock steps that the voter has not yet seen recorded in the catalogue.
     pub steps: Vec<ClockStep>,
 }
 
@@ -30,10 +30,10 @@ pub struct ClockStep {
 }
 
 impl ClockStep {
-    /// Returns the recorded times of the transactions that may really lie on the other side of `time_ms`.
+    /// Returns the range of recorded transaction times that this step may have put on the wrong side of `time_ms`.
     pub fn doubtful_times(&self, time_ms: u64) -> Option<RangeInclusive<u64>> {
         let (first_ms, last_ms) = match self.from_ms.checked_sub(self.to_ms) {
-            // These times came twice.
+            // The clock went back, so the times in this range occurred twice.
             Some(_) if (self.to_ms..=self.from_ms).contains(&time_ms) => (self.to_ms, self.from_ms),
             Some(back_ms) => (time_ms.saturating_add(1), time_ms.saturating_add(back_ms)),
             None if time_ms < self.to_ms => (0, time_ms),

@@ -16,27 +16,27 @@ use crate::id::{ClusterId, DatabaseId, NodeId, Region, Term};
 use crate::node::{NodeStatus, ReplicaStatus, Role};
 use crate::placement::{CellId, CellState};
 
-/// Where nodes tell the map.
+/// The endpoint that returns the cluster map.
 pub const CLUSTER_PATH: &str = "/tidemark/v1/cluster";
-/// Where a leader gives other nodes the map of its own cell.
+/// The endpoint at which a leader serves the map of its own cell to other nodes.
 pub const CELL_MAP_PATH: &str = "/tidemark/v1/cell/map";
-/// Where the home lists every [`KnownReplica`]. Below this path, a node's id names one of them.
+/// The endpoint at which the home cell lists every [`KnownReplica`]. Append a node id to address one of them.
 pub const REPLICAS_PATH: &str = "/tidemark/v1/replicas";
 
 /// The nodes of a cluster as one of them sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterMap {
-    /// The node that drew it.
+    /// The node that built this map.
     #[serde(with = "as_text")]
     pub drawn_by: NodeId,
-    /// The cluster, if that node knows which it is of.
+    /// The cluster's id, if known to the node `drawn_by`.
     #[serde(default)]
     pub cluster: Option<ClusterId>,
-    /// Whether that node leads: only then everybody is on it.
+    /// Whether a leader built the map. Only then does it list all nodes.
     pub complete: bool,
-    /// Newest term that node has seen.
+    /// The newest term that the node `drawn_by` has seen.
     pub term: Term,
-    /// Transactions committed there since the first, over all databases on which the request has a right.
+    /// The total transactions committed at the node `drawn_by`, over all databases on which the request has a right.
     pub commits: u64,
     /// The nodes: voters by id, then replicas by region and id, then children. With several cells or many nodes,
     /// the asked node's region is first.
@@ -49,15 +49,15 @@ pub struct ClusterMap {
 /// A cell on the map.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterCell {
-    /// Its number.
+    /// The cell's number.
     pub id: CellId,
-    /// The region in which it takes writes.
+    /// The region in which the cell accepts writes.
     pub region: Region,
-    /// Whether it takes databases.
+    /// Whether the cell accepts new databases.
     pub state: CellState,
-    /// Whether its leader failed to answer. The map then has the nodes that were last known.
+    /// Whether the cell's leader failed to respond. The map then has the cell's last known nodes.
     pub away: bool,
-    /// Whether one of its voters makes a backup. Versions before 0.3.0 do not say.
+    /// Whether one of the cell's voters makes backups. Versions before 0.3.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<bool>,
 }
@@ -72,27 +72,26 @@ pub struct ClusterNode {
     pub role: Role,
     /// The region.
     pub region: Region,
-    /// Base URL under which it says that it is reached.
+    /// The base URL that the node advertises.
     pub url: Option<String>,
-    /// Whether it leads.
+    /// Whether the node is a leader.
     pub leading: bool,
-    /// Whether it votes.
+    /// Whether the node votes.
     pub voter: bool,
-    /// Transactions, of a voter log entries, committed and not yet known to be there.
+    /// How many committed transactions (for a voter: log entries) the node has not yet acknowledged.
     pub behind: Option<u64>,
-    /// Milliseconds that it trails by, as the leader's clock has it: the age of the oldest transaction that it
-    /// has not confirmed, and at least the time that the newest message to it took to be answered. Of a voter:
-    /// since it last answered.
+    /// The node's lag in milliseconds, by the leader's clock. For a replica: the age of its oldest unacknowledged transaction, but at
+    /// least the last round-trip time. For a voter: the time since its last response.
     pub lag_ms: Option<u64>,
     /// With several cells: the cell of a voter, or those that a replica follows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cells: Vec<CellId>,
-    /// The replica that feeds this one. The lag is then that behind the parent.
+    /// The replica that feeds this one. If set, the lag is relative to that parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<ParentId>,
 }
 
-/// A replica that has connected to a leader or a parent at some time, and that no operator has had forgotten.
+/// A replica that has ever connected to a leader or a parent, and that no operator has removed from the list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KnownReplica {
     /// The identifier.
@@ -100,20 +99,20 @@ pub struct KnownReplica {
     pub node: NodeId,
     /// The region.
     pub region: Region,
-    /// The base URL that it gave last.
+    /// The base URL that the replica last advertised.
     pub url: Option<String>,
-    /// If this is set, the entry is no replica, but stands for all that a cell may have failed to list. An operator has it
-    /// forgotten like a replica, and so confirms that none is missing.
+    /// If set, the entry is a placeholder for any replicas that a cell may have failed to list. An operator removes it like a
+    /// replica, to confirm that none is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unlisted: Option<Unlisted>,
 }
 
-/// A cell's list of replicas may be incomplete.
+/// A marker that a cell's list of replicas may be incomplete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Unlisted {
     /// The cell that kept the list.
     pub cell: CellId,
-    /// What has happened to that cell.
+    /// Why the list may be incomplete.
     pub cause: UnlistedCause,
 }
 
@@ -148,16 +147,16 @@ pub struct ParentId(#[serde(with = "as_text")] pub NodeId);
 #[derive(Clone, Copy)]
 #[allow(missing_debug_implementations, reason = "it holds a closure")]
 pub enum Counted<'a> {
-    /// All of them, and the catalogue.
+    /// All databases, and the catalogue.
     All,
-    /// These, each listed once.
+    /// The listed databases, without duplicates.
     Listed(&'a [DatabaseId]),
-    /// Those whose identifier and name pass this test. Every name is tested.
+    /// The databases whose id and name pass this predicate. It is called for every database.
     Matching(&'a (dyn Fn(DatabaseId, &str) -> bool + Sync)),
 }
 
 impl ClusterMap {
-    /// The map that a node with this status draws. `url` is its own.
+    /// Builds the map from a node's status. `url` is that node's own.
     pub fn drawn(
         status: &NodeStatus,
         commits: u64,
@@ -184,7 +183,7 @@ impl ClusterMap {
         let followers = status.replicas.iter().map(|known| replica(known, parent));
         let mut replicas: Vec<_> = followers.collect();
         replicas.sort_by(|a, b| (&a.region.as_str(), a.node).cmp(&(&b.region.as_str(), b.node)));
-        // One that has just connected anew may still be listed under its old connection.
+        // A replica that has just reconnected may still be listed under its old connection too.
         replicas.dedup_by_key(|known| known.node);
         nodes.extend(replicas);
         Self {
@@ -198,7 +197,7 @@ impl ClusterMap {
         }
     }
 
-    /// Adds the replicas behind parents, each given with its parent. One that has just changed its source is listed once.
+    /// Adds child replicas, each given with its parent. A child that has just switched its source is listed only once.
     #[must_use]
     pub fn with_children(mut self, children: &[(NodeId, ReplicaStatus)]) -> Self {
         for (parent, child) in children {
@@ -262,7 +261,7 @@ fn replica(known: &ReplicaStatus, parent: Option<NodeId>) -> ClusterNode {
     }
 }
 
-/// Identifiers as the digits that people see.
+/// Serializes a node id as the hexadecimal text that users see.
 pub(crate) mod as_text {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};

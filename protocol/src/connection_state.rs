@@ -1,8 +1,7 @@
-//! What SQLite keeps for each connection, for a client that has one.
+//! SQLite's per-connection state, kept for each client connection.
 //!
-//! A node runs the statements of all clients on a few connections. So a client's own state travels with its requests: the
-//! engine puts it on the connection before the first statement, and takes it off behind the last. A request that brings
-//! none runs as on a new connection.
+//! A node runs the statements of all clients on a few connections. So a client's own state travels with its requests: the engine
+//! installs it before the first statement, and removes it after the last. A request that brings none runs as on a new connection.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +17,7 @@ pub const QUERY_ONLY: &str = "query_only";
 /// The state of a client's connection. `Default` is that of a new one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ConnectionState {
-    /// What its statements have changed.
+    /// The connection's change counters and last inserted rowid.
     pub counters: Counters,
     /// The PRAGMAs that differ from their defaults, by name. The engine ignores names that it does not know.
     pub settings: BTreeMap<String, i64>,

@@ -18,7 +18,7 @@ use std::time::Duration;
 use crate::bookmark::{Bookmark, BookmarkError};
 use crate::moment::{Moment, MomentError};
 
-/// How fresh a read must be. The value of `x-d1-bookmark` on the way in.
+/// How fresh a read must be, as given in the request header `x-d1-bookmark`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ReadContract {
     /// No session: D1's plain query, answered by the leader whichever node was asked.
@@ -44,7 +44,7 @@ impl FromStr for ReadContract {
     }
 }
 
-/// What a read may miss, whatever its session has seen. Header `tidemark-read`.
+/// How stale a read may be, independent of its session's bookmark. Header `tidemark-read`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Freshness {
     /// The read may miss anything that its session has not seen.
@@ -68,7 +68,7 @@ pub enum Past {
     Bookmark(Bookmark),
 }
 
-/// The words of `tidemark-read`.
+/// The keywords of the header `tidemark-read`.
 const LINEARIZABLE: &str = "linearizable";
 const MAX_STALENESS: &str = "max-staleness=";
 const AT: &str = "at=";
@@ -77,13 +77,13 @@ const BOOKMARK: &str = "bookmark=";
 /// The value of `tidemark-read`: a comma-separated list in which each part occurs at most once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReadWish {
-    /// What may be missing.
+    /// How stale the read may be.
     pub freshness: Freshness,
     /// A bookmark, as in `x-d1-bookmark`, for protocols and clients without that header.
     pub bookmark: Option<Bookmark>,
 }
 
-/// The text is no read contract.
+/// Why a `tidemark-read` header is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadWishError {
@@ -99,25 +99,25 @@ pub enum ReadWishError {
     /// Two parts set the same thing.
     #[error("'{part}' comes after '{before}', which says the same or more")]
     Twice {
-        /// The later one.
+        /// The later part.
         part: String,
-        /// The earlier one.
+        /// The earlier part.
         before: String,
     },
     /// Not a duration.
     #[error("'{text}' is not a duration: {reason}")]
     Duration {
-        /// What was given.
+        /// The invalid text.
         text: String,
-        /// What is wrong with it.
+        /// The parser's error.
         reason: String,
     },
     /// Neither a time nor a bookmark.
     #[error("'{text}' is neither a bookmark nor a time: {reason}")]
     Past {
-        /// What was given.
+        /// The invalid text.
         text: String,
-        /// What is wrong with it as a time.
+        /// The error from parsing the text as a time.
         reason: String,
     },
     /// Not a bookmark.
@@ -191,10 +191,10 @@ impl fmt::Display for Freshness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Any => Ok(()),
-            // Rounded down: a stricter bound keeps the promise.
+            // Round down: a stricter bound still satisfies the request.
             Self::MaxStaleness(bound) => match u64::try_from(bound.as_nanos()) {
                 Ok(ns) => write!(f, "{MAX_STALENESS}{}us", ns / 1000),
-                // The parser of fractions counts nanoseconds in 64 bits.
+                // Use seconds: the duration parser counts smaller units in 64-bit nanoseconds, which would overflow.
                 Err(_) => write!(f, "{MAX_STALENESS}{}s", bound.as_secs()),
             },
             Self::Linearizable => f.write_str(LINEARIZABLE),
@@ -210,10 +210,10 @@ const FORWARD_WAIT_MAX: Duration = Duration::from_secs(7);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, derive_more::Display)]
 #[display(rename_all = "lowercase")]
 pub enum OnMiss {
-    /// Ask the leader instead.
+    /// Forward the request to the leader.
     #[default]
     Forward,
-    /// Answer from what is here; the bookmark of the answer says how old it is.
+    /// Answer from the local copy. The response's bookmark shows how old that is.
     Stale,
     /// Fail.
     Error,
@@ -223,7 +223,7 @@ pub enum OnMiss {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not an on-miss rule: want 'forward', 'stale' or 'error'")]
 pub struct OnMissError {
-    /// What was given.
+    /// The invalid text.
     pub text: String,
 }
 
@@ -259,11 +259,11 @@ impl OnMiss {
 pub enum Why {
     /// Only the leader can meet the contract.
     Contract,
-    /// It writes, or may have written at an earlier try.
+    /// The request writes, or may have written in an earlier attempt.
     Write,
     /// The copy did not catch up in time, or it receives no transactions.
     Behind,
-    /// Waiting for the copy was expected to take longer than the trip.
+    /// Waiting for the local copy was expected to take longer than forwarding.
     Predicted,
     /// This node does not know the database.
     UnknownDatabase,
@@ -290,7 +290,7 @@ impl Why {
         Self::NotLeading,
     ];
 
-    /// Its name in `tidemark-delivered`, and in metrics.
+    /// Returns the reason's name in `tidemark-delivered` and in metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Contract => "contract",
@@ -306,8 +306,7 @@ impl Why {
     }
 }
 
-/// What a request got. Header `tidemark-delivered`, a dictionary of RFC 9651:
-/// `waited-ms=8, staleness-ms=120, forwarded=behind`.
+/// How a request was served. Header `tidemark-delivered`, a dictionary of RFC 9651: `waited-ms=8, staleness-ms=120, forwarded=behind`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Delivered {
     /// How long nodes waited for a copy to catch up.
@@ -334,7 +333,7 @@ impl fmt::Display for Delivered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "waited-ms={}", self.waited.as_millis())?;
         if let Some(staleness) = self.staleness {
-            // Rounded up: it is a bound.
+            // Round up, because staleness is an upper bound.
             let ms = staleness.as_micros().div_ceil(1000);
             write!(f, ", staleness-ms={ms}")?;
         }
@@ -349,7 +348,7 @@ impl fmt::Display for Delivered {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{part}' does not belong into an account of what was delivered")]
 pub struct DeliveredError {
-    /// What is wrong.
+    /// The invalid part of the header.
     pub part: String,
 }
 
@@ -387,10 +386,10 @@ impl FromStr for Delivered {
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 /// The default deadline of a request with statements. It is what D1 allows.
 pub const STATEMENTS_DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
-/// Longest time a request may ask for.
+/// The longest deadline that a request may set.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(120);
-/// The time for a restore, its preview, a branch or an undeletion whose request names no deadline. The leader ends such
-/// work sooner if it stands still for [`DEADLINE_MAX`].
+/// The default deadline of a restore, its preview, a branch or an undeletion. The leader aborts the work sooner if it makes no
+/// progress for [`DEADLINE_MAX`].
 pub const LONG_WORK_MAX: Duration = Duration::from_secs(24 * 3600);
 
 #[cfg(test)]

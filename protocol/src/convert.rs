@@ -15,7 +15,7 @@ pub const JOB: &str = "job.json";
 pub const INPUT: &str = "input";
 /// The converted file.
 pub const OUTPUT: &str = "output";
-/// How each SQLite file begins that is not empty.
+/// The first bytes of every non-empty SQLite file.
 pub const SQLITE_MAGIC: &[u8; 16] = b"SQLite format 3\0";
 /// Lists the columns of the table `?1`, one [`ColumnRow`] each.
 pub const COLUMNS: &str = "SELECT s.name AS \"table\", x.name, x.type AS declared, x.\"notnull\" AS is_required, \
@@ -23,10 +23,10 @@ pub const COLUMNS: &str = "SELECT s.name AS \"table\", x.name, x.type AS declare
     EXISTS (SELECT 1 FROM pragma_foreign_key_list(s.name) k WHERE k.\"table\" = s.name COLLATE NOCASE) AS refers_to_itself \
     FROM sqlite_schema s, pragma_table_xinfo(s.name) x WHERE s.type IN ('table', 'view') \
     AND s.name = ?1 COLLATE NOCASE AND x.hidden <> 1 ORDER BY x.cid";
-/// The number of a file's first bytes that tell its [`Content`].
+/// The number of leading bytes needed to detect a file's [`Content`].
 pub const HEAD_BYTES: u64 = 4096;
 
-/// A column of the table that rows go to. SQL has 1 for true, and 0 for false.
+/// A column of an import's target table. Flags are SQL integers: 1 for true, 0 for false.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ColumnRow {
     /// The table's name, as the schema spells it.
@@ -47,7 +47,7 @@ pub struct ColumnRow {
     pub refers_to_itself: u8,
 }
 
-/// What a file is, by its first bytes.
+/// A file's type, detected from its first bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Content {
     /// The file has no known signature.
@@ -58,7 +58,7 @@ pub enum Content {
     Gzip,
     /// The file is compressed with zstd.
     Zstd,
-    /// No import reads the file. The text says what it is and what to do.
+    /// A type that cannot be imported. The text names it, and tells the user what to do.
     Other(&'static str),
 }
 
@@ -81,7 +81,7 @@ impl Content {
         Self::Other(match head {
             _ if at(0, SQLITE_MAGIC) => return Self::Sqlite,
             [0x1f, 0x8b, ..] => return Self::Gzip,
-            // The second is a frame to skip, with which pzstd begins.
+            // The second pattern is a skippable frame, with which pzstd's output begins.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
                 return Self::Zstd;
             }
@@ -120,24 +120,24 @@ impl Content {
     }
 }
 
-/// What a client says of a file to import. The fields are the options of `tidemark import`.
+/// A client's description of a file to import. The fields are the options of `tidemark import`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SourceFile {
-    /// The file's name. Its ending tells the format.
+    /// The file's name. Its extension determines the format.
     pub name: String,
     /// The table for rows of CSV or JSON.
     pub table: Option<String>,
     /// The encoding of text, such as `windows-1252`.
     pub encoding: Option<String>,
-    /// Whether numbers of CSV are written as in 1,5.
+    /// Whether numbers in CSV use a decimal comma, as in 1,5.
     pub decimal_comma: Option<bool>,
     /// The line of CSV that has the names of the columns.
     pub header_line: Option<NonZeroU32>,
-    /// Whether CSV has no such line.
+    /// Whether the CSV has no header line.
     pub no_header: Option<bool>,
-    /// What stands between cells of CSV: a word such as `bar`, or the character.
+    /// The CSV field delimiter: a word such as `bar`, or the character.
     pub delimiter: Option<String>,
-    /// The line of CSV below which rows are left out.
+    /// The last line of the CSV to import.
     pub last_line: Option<NonZeroU32>,
     /// Whether quotation marks enclose cells, whatever the file looks like.
     pub quotes: Option<bool>,
@@ -159,30 +159,30 @@ pub struct SourceFile {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EmptyRows {
-    /// They are rows of NULLs.
+    /// Import empty rows as rows of NULLs.
     Keep,
-    /// They are left out.
+    /// Skip empty rows.
     Skip,
 }
 
-/// What a file to import may be, once it is unpacked.
+/// The limits on a file to import, after decompression.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Allowed {
-    /// Whether it may be a SQLite file.
+    /// Whether SQLite database files are allowed.
     pub sqlite: bool,
-    /// The size of the largest text.
+    /// The maximum size of a text file.
     pub text_bytes_max: u64,
 }
 
 impl Allowed {
-    /// Users may convert anything on their own machines.
+    /// No limits, for conversions on the user's own machine.
     pub const ALL: Self = Self {
         sqlite: true,
         text_bytes_max: u64::MAX,
     };
 }
 
-/// Returns a file's name without the ending that gzip or zstd added.
+/// Returns a file's name without the extension that gzip or zstd added.
 pub fn unpacked_name(file: &Path) -> &Path {
     let ending = file.extension().unwrap_or_default();
     let is_packed = ["gz", "gzip", "zst", "zstd"]
@@ -193,7 +193,7 @@ pub fn unpacked_name(file: &Path) -> &Path {
         .map_or(file, Path::new)
 }
 
-/// The table that the rows of a file go to: the one that is named, or the file's name without its ending.
+/// Returns an import's target table: `named`, or else the file's name without its extension.
 pub fn table_for(file: &Path, named: Option<&str>) -> String {
     let stem = unpacked_name(file)
         .file_stem()
@@ -202,7 +202,7 @@ pub fn table_for(file: &Path, named: Option<&str>) -> String {
     named.unwrap_or(&stem).to_owned()
 }
 
-/// What an export is written as.
+/// The file format of an export.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FileFormat {
@@ -222,7 +222,7 @@ pub enum FileFormat {
 }
 
 impl FileFormat {
-    /// The ending of such a file's name.
+    /// Returns the format's file extension.
     pub fn ending(self) -> &'static str {
         match self {
             Self::Sql => "sql",
@@ -238,9 +238,9 @@ impl FileFormat {
 /// One conversion.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Job {
-    /// What to do.
+    /// The conversion to perform.
     pub conversion: Conversion,
-    /// Bytes that each file may have which it writes.
+    /// The maximum size of each file that the job writes.
     pub file_bytes_max: u64,
 }
 
@@ -256,24 +256,24 @@ pub enum Conversion {
 /// The file that an export becomes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OutputFile {
-    /// What it is written as.
+    /// The output format.
     pub format: FileFormat,
     /// The tables that were exported. If there are none, all were.
     pub tables: Vec<String>,
-    /// Whether texts of CSV that a spreadsheet would run get an apostrophe in front.
+    /// Whether to put an apostrophe before CSV text that a spreadsheet would run as a formula.
     pub escape_formulas: bool,
 }
 
-/// What a conversion found out about its input.
+/// The report of a finished conversion.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Converted {
-    /// What the user may want to know.
+    /// Notices to show to the user.
     pub notes: Vec<String>,
-    /// Where the lines of the SQL came from. `None`: the source is that SQL.
+    /// Maps lines of the generated SQL to lines of the input. `None`: the input was SQL already.
     pub origins: Option<Vec<Origin>>,
 }
 
-/// From this line of the SQL on, each line came from the next line of the source.
+/// The start of a run of SQL lines that correspond one to one to consecutive lines of the input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Origin {
     /// The line of the SQL.
@@ -291,7 +291,7 @@ impl Converted {
         Some(origin.source? + (line - origin.line))
     }
 
-    /// A node's refusal of the SQL, with the place in the user's own file instead of the place in the SQL.
+    /// Rewrites a node's SQL error so that it points into the user's file, and not into the generated SQL.
     pub fn locate(&self, file: &str, refusal: &str) -> String {
         let parts = crate::failure_texts::split_location(refusal);
         let Some((message, line, statement)) = parts.filter(|_| self.origins.is_some()) else {

@@ -65,7 +65,7 @@ impl MessageCrc {
         let mut headers: Vec<_> = headers
             .filter(|(name, _)| !OUTSIDE.contains(name))
             .collect();
-        // The values of one name keep their order.
+        // A stable sort, so that repeated headers keep their order.
         headers.sort_by_key(|(name, _)| *name);
         let mut crc = crc32fast::Hasher::new();
         let mut part = |bytes: &[u8]| {
@@ -115,7 +115,7 @@ pub fn body_crc<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
 pub struct BodyCrc(crc32fast::Hasher);
 
 impl BodyCrc {
-    /// Takes the next piece.
+    /// Adds the next piece of the body.
     pub fn update(&mut self, piece: &[u8]) {
         self.0.update(piece);
     }

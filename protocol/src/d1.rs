@@ -23,5 +23,5 @@ pub use envelope::{
 };
 pub use query::{BadQuery, Place, QueryBounds, parse_params, parse_query};
 
-/// D1's code for a path that leads nowhere.
+/// D1's error code for an unknown route.
 pub const NO_ROUTE: u32 = 7000;

@@ -8,50 +8,50 @@ use std::str::FromStr;
 use crate::id::LocalId;
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
-/// What a client asks for to keep its copy up to date.
+/// The data that an embedded replica requests to update its copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wanted {
     /// The number of the newest generation.
     Generation,
-    /// All pages, as a file, to begin with this generation.
+    /// All pages as a file, with which the client starts a generation.
     File {
-        /// Its number, from 1.
+        /// The generation's number, starting at 1.
         generation: u32,
     },
-    /// What follows in a generation.
+    /// The frames of a generation, starting at `from`.
     Frames {
-        /// Its number, from 1.
+        /// The generation's number, starting at 1.
         generation: u32,
         /// The first frame that the client lacks, from 1.
         from: u32,
     },
 }
 
-/// What came of a pull.
+/// The result of an embedded replica's pull.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pulled {
-    /// Nothing was written: this is the newest generation. A client that has it is up to date.
+    /// No data was written. Has the number of the newest generation. A client at that generation is up to date.
     Newest(u32),
     /// The file, or the frames, were written.
     Written,
 }
 
-/// What is on record of the generations of one name. Numbers only rise, also when the database is deleted and made again: a
-/// client that knows a higher one would take its copy for up to date.
+/// The embedded replica generations of one database name. Numbers only rise, even if the database is deleted and recreated: a client
+/// with a higher number would consider its copy up to date.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, derive_more::Display)]
 #[display("{database} {full} {newest} {} {} {}", since.epoch, since.seq, since.checksum)]
 pub struct Generations {
-    /// The database that has the name.
+    /// The database that these generations belong to.
     pub database: LocalId,
-    /// A client that enters this generation gets all pages.
+    /// The generation on entering which a client gets all pages.
     pub full: u32,
-    /// The newest one.
+    /// The newest generation.
     pub newest: u32,
-    /// A client that has something of `full`, or that has come further, has this state or a later one.
+    /// The oldest state that a client can have once it has data of generation `full` or later.
     pub since: Position,
 }
 
-/// A text that is no [`Generations`].
+/// The text cannot be parsed as [`Generations`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("not the generations of a database")]
 pub struct GenerationsError;

@@ -1,16 +1,15 @@
-//! What a node takes from the world, as handles, so that a simulated cluster can own them: wall time, randomness, and the files
-//! that its operations name.
+//! Traits for wall time, randomness and stored files, so that a simulation can replace them.
 
 use std::fmt::Debug;
 use std::fs::File;
 use std::io;
 
-/// Wall time. Used for labels and for bounding ages, never for deciding who is right.
+/// Wall time. Used for timestamps and age limits, never for correctness decisions.
 pub trait Clock: Send + Sync + 'static {
     /// Milliseconds since 1970-01-01T00:00:00Z.
     fn unix_ms(&self) -> u64;
 
-    /// Returns milliseconds since some fixed instant, by a clock that nobody can set. The default suits a wall time that never jumps.
+    /// Returns milliseconds since some fixed instant, on a monotonic clock. The default suits a wall time that never jumps.
     fn monotonic_ms(&self) -> u64 {
         self.unix_ms()
     }
@@ -29,12 +28,12 @@ pub trait Random: Send + Sync + 'static {
 
 /// An open file of a node's disk, which may be encrypted.
 pub trait StoredFile: Debug + Send + Sync + 'static {
-    /// Returns its length in bytes.
+    /// Returns the file's length in bytes.
     fn size(&self) -> io::Result<u64>;
 
     /// Reads until `into` is full or the file ends. Returns the number of bytes read.
     fn fill_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Returns the machine's file, if that shows the content when it is mapped into memory.
+    /// Returns the underlying file if it can be memory-mapped, which is when it is not encrypted.
     fn to_map(&self) -> Option<&File>;
 }

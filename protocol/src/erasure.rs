@@ -4,25 +4,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{DatabaseId, LocalId};
 
-/// Below this path, a database's name or UUID names its erasure.
+/// The endpoint for erasures. Append a database's name or UUID.
 pub const ERASURES_PATH: &str = "/tidemark/v1/erasures";
-/// A node takes an [`Erasure`] here, and answers with its [`Remains`].
+/// The endpoint that takes an [`Erasure`], and returns the node's [`Remains`]: the data that it has not removed yet.
 pub const REMAINS_PATH: &str = "/tidemark/v1/remains";
 
-/// What becomes of the branches that still exist.
+/// What to do with the existing branches of an erased database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Branches {
-    /// They are erased too.
+    /// Erase the branches too.
     Erase,
-    /// They stay, with all that they have copied.
+    /// Keep the branches, with all data that they copied.
     Keep,
 }
 
 /// The body of a request to erase a database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct EraseBody {
-    /// Without this, the request is refused if the database has branches.
+    /// What to do with branches. If unset, the request is refused if the database has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub branches: Option<Branches>,
 }
@@ -31,9 +31,9 @@ pub struct EraseBody {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NamedDatabase {
-    /// Its name.
+    /// The database's name.
     pub name: String,
-    /// Its identifier.
+    /// The database's UUID.
     pub uuid: DatabaseId,
 }
 
@@ -45,25 +45,25 @@ impl NamedDatabase {
     }
 }
 
-/// What the cells have on record about the erasure of a database.
+/// The status of a database's erasure, as recorded by the cells.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Erasure {
     /// The database that the request has named.
     pub database: NamedDatabase,
-    /// Whether every cell has recorded it as erased. Nodes and backups may still be removing it.
+    /// Whether every cell has recorded the database as erased. Nodes and backups may still be removing it.
     pub is_erased: bool,
     /// All that is erased so far: the database, its former UUIDs, and its branches.
     pub erased: Vec<NamedDatabase>,
-    /// The databases that exist and began with its content: its branches, and any other that was undeleted from it.
+    /// The existing databases that started from this database's content: its branches, and any undeleted from it.
     pub branches: Vec<NamedDatabase>,
-    /// Other deleted databases that had its name, and are not erased.
+    /// Other deleted databases with the same name, which are not erased.
     #[serde(default)]
     pub namesakes: Vec<NamedDatabase>,
     /// When the first of `erased` was created, in milliseconds since 1970.
     #[serde(default)]
     pub created_ms: u64,
-    /// When the last of them was deleted.
+    /// When the last of `erased` was deleted, in milliseconds since 1970.
     #[serde(default)]
     pub deleted_ms: u64,
     /// The ids under which nodes and backups have kept the files of `erased`.
@@ -86,12 +86,12 @@ impl Erasure {
     }
 }
 
-/// What one node still has of erased databases.
+/// The data of erased databases that one node has not removed yet.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Remains {
     /// The node's id, in hexadecimal.
     pub node: String,
-    /// Each is a sentence for people. There is none if the node and its backup have nothing left.
+    /// A human-readable sentence for each place that still has data. Empty if the node and its backup have none.
     pub places: Vec<String>,
 }

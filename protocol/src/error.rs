@@ -1,7 +1,7 @@
-//! How a request fails, as far as a client can tell: a kind that says what to do, D1's code, a text.
+//! The errors that clients see: a kind that determines what to do, D1's error code, and a message.
 //!
-//! Three outcomes reach a client: committed (no failure), failed (nothing happened), unknown
-//! ([`FailureKind::Unknown`]: contact with the outcome was lost).
+//! Three outcomes reach a client: committed (no failure), failed (nothing happened), unknown ([`FailureKind::Unknown`]: the write may
+//! or may not have committed).
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::connection_state::ConnectionState;
 use crate::id::DatabaseId;
 
-/// What kind of failure it is: what the caller can do about it.
+/// The kind of a failure, which determines what the caller can do about it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -22,7 +22,7 @@ pub enum FailureKind {
     Sql,
     /// The bookmark is unreadable, forged or of another database. Start a new session.
     BadBookmark,
-    /// The bookmark is of a state that this history never reached. Start a new session.
+    /// The bookmark names a state that is not in the database's history. Start a new session.
     LostBookmark,
     /// No such database.
     NoDatabase,
@@ -30,9 +30,9 @@ pub enum FailureKind {
     DatabaseExists,
     /// The token is missing or wrong.
     Unauthenticated,
-    /// The token does not allow it.
+    /// The token does not allow the request.
     Forbidden,
-    /// Over a bound on the size of a request, an answer or a transaction.
+    /// A request, response or transaction exceeds a size limit.
     TooLarge,
     /// The replica did not reach the bookmark by the deadline, and forwarding was not asked for.
     Stale,
@@ -44,13 +44,13 @@ pub enum FailureKind {
     Unavailable,
     /// The copy of the database on this node is damaged and under repair. Nothing happened.
     Damaged,
-    /// A write was handed on and its outcome is not known. Retry with the same request id.
+    /// A write was submitted, and may or may not have committed. Retry with the same request id.
     Unknown,
     /// A fault of the server. Nothing happened.
     Internal,
-    /// The cursor is of a state that this history never had. Take a new snapshot.
+    /// The cursor names a state that is not in the database's history. Take a new snapshot.
     LostCursor,
-    /// The state is no longer kept. Begin at a later one.
+    /// The requested state is no longer retained. Start from a later one.
     Gone,
 }
 
@@ -87,7 +87,7 @@ impl FailureKind {
         self.on_the_wire().2
     }
 
-    /// Its name in the header `tidemark-failure`: the variant in snake case.
+    /// The kind's name in the header `tidemark-failure`: the variant in snake case.
     pub const fn name(self) -> &'static str {
         self.on_the_wire().0
     }
@@ -105,12 +105,12 @@ impl FailureKind {
             Self::Forbidden => ("forbidden", 403, 7403),
             Self::TooLarge => ("too_large", 413, 7907),
             Self::Stale => ("stale", 412, 7902),
-            // D1's clients retry it without a request id, which does no harm: nothing happened.
+            // D1's clients retry a 408 without a request id. That is safe, since nothing happened.
             Self::Deadline => ("deadline", 408, 7903),
             Self::Overloaded => ("overloaded", 429, 7500),
             Self::Unavailable => ("unavailable", 503, 7905),
             Self::Damaged => ("damaged", 503, 7906),
-            // Not 408 or 409, which they would retry too.
+            // Not 408 or 409: D1's clients would retry those without a request id.
             Self::Unknown => ("unknown", 424, 7904),
             Self::Internal => ("internal", 500, 7500),
             Self::LostCursor => ("lost_cursor", 409, 7908),
@@ -118,13 +118,12 @@ impl FailureKind {
         }
     }
 
-    /// The kind of that name. A name of a later version is none that this build knows.
+    /// Parses a kind's name. Returns `None` for an unknown name, such as one from a newer release.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// Whether trying again, unchanged, can help and can do no harm: for [`FailureKind::Unknown`] only
-    /// with the same request id.
+    /// Whether retrying the same request is safe and can succeed. [`FailureKind::Unknown`] requires the same request id.
     pub const fn retryable(self) -> bool {
         matches!(
             self,
@@ -153,17 +152,17 @@ pub enum Cause {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
-    /// What the caller can do.
+    /// The kind, which determines what the caller can do.
     pub kind: FailureKind,
     /// The exact cause, if code in this process decides by it.
     pub cause: Option<Cause>,
-    /// What went wrong, naming the thing and both values.
+    /// The human-readable error message.
     pub message: String,
     /// How long to wait before trying again, if that is known.
     pub retry_after: Option<Duration>,
-    /// Which text of SQL of the request failed, from 0, if it was one of them.
+    /// The zero-based index of the request's SQL text that failed, if one did.
     pub text: Option<usize>,
-    /// The state of the client's connection behind a statement that SQLite refused.
+    /// The state of the client's connection after a statement that SQLite refused.
     pub connection: Option<Box<ConnectionState>>,
 }
 
@@ -219,7 +218,7 @@ impl Failure {
         Self::new(FailureKind::NoDatabase, text)
     }
 
-    /// A replica was asked for the leader's work. Its gateway forwards such requests before they get that far.
+    /// A replica received a request that only the leader can serve. Its gateway forwards such requests before they get that far.
     pub fn needs_leader() -> Self {
         let text = "a replica cannot do this: only the leader can";
         Self::new(FailureKind::Unavailable, text)

@@ -1,4 +1,4 @@
-//! Values in JSON without loss: what `tidemark-values: exact` means, both ways.
+//! Lossless JSON for SQL values, which `tidemark-values: exact` selects for requests and responses.
 //!
 //! | value | JSON |
 //! |---|---|
@@ -42,7 +42,7 @@ impl Serialize for ExactJson<'_> {
         match self.0 {
             Value::Null => serializer.serialize_unit(),
             Value::Integer(value) => serializer.serialize_i64(*value),
-            // SQLite knows no NaN: it stores NULL.
+            // SQLite has no NaN, and stores NULL instead.
             Value::Real(value) if value.is_nan() => serializer.serialize_unit(),
             Value::Real(f64::INFINITY) => tagged(serializer, REAL, INFINITY),
             Value::Real(f64::NEG_INFINITY) => tagged(serializer, REAL, INFINITY_NEGATIVE),
@@ -53,7 +53,7 @@ impl Serialize for ExactJson<'_> {
     }
 }
 
-/// A value as the server sent it.
+/// Deserializes a value from lossless JSON.
 #[derive(Debug)]
 pub struct Exact(pub Value);
 
@@ -135,7 +135,7 @@ mod tests {
         prop_oneof![
             Just(Value::Null),
             any::<i64>().prop_map(Value::Integer),
-            // SQLite stores no NaN, so neither does the form.
+            // Skip NaN: neither SQLite nor this encoding stores it.
             any::<f64>()
                 .prop_filter("NaN", |v| !v.is_nan())
                 .prop_map(Value::Real),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     proptest! {
-        /// At stake: what is bound is what is stored, to the bit and to the storage class.
+        /// A bound value must be stored with exactly the same bits and storage class.
         #[test]
         fn value_survives_the_round_trip(value in any_value()) {
             let json = serde_json::to_string(&ExactJson(&value)).unwrap();
@@ -160,7 +160,7 @@ mod tests {
             }
         }
 
-        /// At stake: no bytes from outside make the reader panic.
+        /// No input may make the parser panic.
         #[test]
         fn any_text_is_read_or_refused(text in "[\\[\\]{}\":,a-z0-9.e-]{0,40}") {
             let _ = serde_json::from_str::<Exact>(&text);

@@ -27,7 +27,7 @@ pub fn is_suspension(failure: &Failure) -> bool {
 }
 
 impl Failure {
-    /// The client lacks a right. The same text for a database that exists and for one that does not.
+    /// The token lacks `right`. The message does not reveal whether the database exists.
     pub fn lacks(right: Right) -> Self {
         let text = format!("The token does not have the right '{right}' for this database");
         Self::new(FailureKind::Forbidden, text)
@@ -63,7 +63,7 @@ pub fn is_malformed_history_request(failure: &Failure) -> bool {
 
 const WRONG_CLOCK: &str = "cannot be told, because the leader's clock was wrong";
 
-/// Reports that a wrong clock hides which state of a database was the newest at a time.
+/// The failure for a time that cannot be resolved to a state, because the leader's clock was wrong then.
 pub fn doubtful_time(database: DatabaseId, time: &str) -> Failure {
     Failure::bad_request(format!(
         "the state of database {database} at {time} {WRONG_CLOCK} when transactions near that time were recorded: name the \

@@ -1,4 +1,4 @@
-//! Identifiers: what a node, a database, a request, a region and a leadership are called.
+//! The identifiers of nodes, databases, requests, regions and Raft terms.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// A database. Its text form is a lowercase UUID, as in D1's API.
+/// A database's public id. Its text form is a lowercase UUID, as in D1's API.
 #[derive(
     Clone,
     Copy,
@@ -27,7 +27,7 @@ pub struct DatabaseId(Uuid);
 impl DatabaseId {
     /// The catalogue: the cell's own database, which lists all others. The nil UUID.
     pub const CATALOGUE: DatabaseId = DatabaseId(Uuid::nil());
-    /// The home's registry of all names, in a cluster of several cells.
+    /// The home cell's registry of all database names, in a cluster of several cells.
     pub const REGISTRY: DatabaseId = DatabaseId(Uuid::from_u128(1));
 
     /// Wraps a UUID.
@@ -85,10 +85,10 @@ pub struct LocalId(DatabaseId);
 impl LocalId {
     /// The catalogue: the cell's own database, which lists all others.
     pub const CATALOGUE: Self = Self(DatabaseId::CATALOGUE);
-    /// The home's registry of all names.
+    /// The home cell's registry of all database names.
     pub const REGISTRY: Self = Self(DatabaseId::REGISTRY);
 
-    /// Whether it is the catalogue or the registry, and so no user's database.
+    /// Whether this is the catalogue or the registry, and not a user's database.
     pub fn is_internal(self) -> bool {
         self == Self::CATALOGUE || self == Self::REGISTRY
     }
@@ -127,7 +127,7 @@ impl FromStr for LocalId {
     }
 }
 
-/// One request of a client, the same on every retry: what makes a repeated write count once.
+/// A request's idempotency key. It is the same on every retry, so that a retried write takes effect once.
 #[derive(
     Clone,
     Copy,
@@ -170,7 +170,7 @@ impl FromStr for RequestId {
     }
 }
 
-/// A node of the cluster, voter or replica. Never reused, not even after a disk was replaced.
+/// The id of a voter or replica. Never reused, not even after a disk was replaced.
 #[derive(
     Clone,
     Copy,
@@ -198,10 +198,10 @@ impl NodeId {
     }
 }
 
-/// One life of a node's disk: drawn at random when its data directory is made, and kept there.
+/// The identity of a node's data directory: generated at random when the directory is created, and stored in it.
 ///
-/// A node that lost its disk comes back as another incarnation. What its id has promised (votes, entries it
-/// has acknowledged) was lost with the disk, so it must never act under that id again.
+/// A node that lost its disk returns as another incarnation. Its votes and acknowledged entries were lost with the disk, so it must
+/// never use its old node id again.
 #[derive(
     Clone,
     Copy,
@@ -235,7 +235,7 @@ impl Incarnation {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not an incarnation: want 32 lowercase hex digits")]
 pub struct IncarnationError {
-    /// What was given.
+    /// The invalid text.
     pub text: String,
 }
 
@@ -264,7 +264,7 @@ pub struct ClusterId(pub u64);
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not a cluster's identifier: want 16 lowercase hex digits")]
 pub struct ClusterIdError {
-    /// What was given.
+    /// The invalid text.
     pub text: String,
 }
 
@@ -283,8 +283,8 @@ impl FromStr for ClusterId {
 
 crate::string_conversions!(ClusterId, both);
 
-/// One leadership of the cell. Everything that leaves a primary carries it, and a receiver that has
-/// seen a newer one refuses an older: the fencing token.
+/// A Raft term, used as a fencing token. Everything that a leader sends carries it, and a receiver that has seen a newer term refuses
+/// older ones.
 #[derive(
     Clone,
     Copy,
@@ -326,7 +326,7 @@ pub struct Region(String);
     max = Region::LENGTH_MAX
 )]
 pub struct RegionError {
-    /// What was given.
+    /// The invalid text.
     pub text: String,
 }
 

@@ -1,4 +1,4 @@
-//! The question which indexes would help a query, and its answer.
+//! The request and response for suggesting indexes that would speed up a query.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ impl IndexQuestion {
 /// The plan of a text's statements, and the indexes that improve it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct IndexAdvice {
-    /// The lines of `EXPLAIN QUERY PLAN` with today's indexes. Each level is indented by two spaces.
+    /// The lines of `EXPLAIN QUERY PLAN` with the existing indexes. Each level is indented by two spaces.
     pub plan: Vec<String>,
     /// Empty if no index was found that improves the plan.
     pub suggestions: Vec<SuggestedIndex>,

@@ -1,7 +1,7 @@
 //! Interactive transactions: they stay open between requests, and run one [`Step`] at a time.
 //!
-//! Only the leader has them. The gateway names each one after the id of its first request, or else at random. The record of
-//! its commit has that name as its request id, so any later leader can say how a commit ended whose answer was lost.
+//! Only the leader has them. A transaction's id is that of its first request, or else random. The record of its commit has that id as
+//! its request id, so any later leader can report the outcome if the response was lost.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub struct Step {
     pub call: Call,
     /// The database.
     pub database: DatabaseId,
-    /// The name of the transaction.
+    /// The transaction's id.
     pub transaction: RequestId,
     /// The number of steps before this one. A step that arrives twice runs once.
     pub number: u32,
@@ -35,9 +35,9 @@ pub struct Step {
 /// What to do in a step.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Action {
-    /// Begin the transaction. An open one of the same name is rolled back.
+    /// Begin the transaction. An open one with the same id is rolled back.
     Begin {
-        /// Whether it reads or writes.
+        /// Whether the transaction reads or writes.
         mode: Mode,
     },
     /// Run statements, savepoints among them.
@@ -55,47 +55,46 @@ pub struct Run {
     pub statements: Vec<Statement>,
     /// Shape of the answer.
     pub shape: AnswerShape,
-    /// Form of the values in it.
+    /// The encoding of values in the response.
     pub form: ValueForm,
     /// The state of the client's connection.
     pub connection: ConnectionState,
 }
 
 impl Run {
-    /// A sink for their answer.
+    /// Returns a renderer for the statements' results.
     pub fn renderer(&self, bounds: AnswerBounds, served_by: &ServedBy) -> Renderer {
         Renderer::new(self.shape, self.form, bounds, served_by).on(Some(self.connection.clone()))
     }
 }
 
-/// What a transaction is begun for.
+/// The access mode of an interactive transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// To read one state. What would write is refused. Nobody waits for its end.
+    /// Read-only, on one snapshot. Writes are refused. It blocks no other transaction.
     Read,
-    /// To read one state, and perhaps to write. Its first write is refused if anything was committed since that state;
-    /// otherwise it goes on as one that was begun to write.
+    /// Starts on a snapshot, and upgrades at its first write. That write fails if anything was committed since the snapshot.
     Deferred,
-    /// To write. It begins once no other such transaction is open and nobody waited for longer.
+    /// Takes the database's write lock at the start. Waiters get the lock in order of arrival.
     Write,
 }
 
 /// The result of a step.
 #[derive(Clone, PartialEq, Debug)]
 pub enum StepResult {
-    /// It was done. Only statements have results.
+    /// The step succeeded. Only statements have results.
     Answer(Answer),
-    /// It was refused.
+    /// The step failed.
     Refused {
         /// The cause.
         failure: Failure,
-        /// Whether the transaction is open still, without what was refused.
+        /// Whether the transaction is still open, without the effects of what failed.
         is_open: bool,
     },
     /// The transaction had ended before this step.
     Ended(EndReason),
-    /// The step was taken before, or others are still to come before it. The transaction is as it was.
+    /// The step's number is not the next one expected. The transaction is unchanged.
     OutOfOrder,
     /// This node has no open transactions. It does not lead, so the gateway forwards the step.
     Forward(Why),
@@ -104,20 +103,20 @@ pub enum StepResult {
 /// Why a transaction ended while its client believed that it was open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndReason {
-    /// It was committed.
+    /// The transaction was committed.
     Committed,
-    /// Its client rolled it back.
+    /// The client rolled the transaction back.
     RolledBack,
-    /// It was rolled back, because its client was idle while others waited.
+    /// Rolled back, because the client was idle while others waited.
     Idle {
         /// How long the client was idle.
         after: Duration,
     },
-    /// It was rolled back, because it took long while others waited.
+    /// Rolled back, because the transaction stayed open too long while others waited.
     Long {
-        /// How long it was open.
+        /// How long the transaction was open.
         after: Duration,
     },
-    /// It was rolled back when its leader's term ended or its database moved, or so long ago that the reason is forgotten.
+    /// Rolled back when the leader's term ended or the database moved, or so long ago that the reason is no longer stored.
     Lost,
 }

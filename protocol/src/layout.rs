@@ -1,11 +1,11 @@
-//! How a table's rows are stored. The engine learns this from SQLite, and the decoder of rows uses it.
+//! How a table's rows are stored. The engine gets this from SQLite, and the row decoder uses it.
 
 use crate::Value;
 
-/// The columns of a table, and where its records have them.
+/// A table's columns, and their positions in SQLite's records.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Layout {
-    /// In the order of the definition, without VIRTUAL generated columns.
+    /// The columns in declaration order, without VIRTUAL generated columns.
     pub columns: Vec<Column>,
     /// The declared primary key, as indexes into `columns`. Empty if there is none.
     pub key: Vec<usize>,
@@ -15,7 +15,7 @@ pub struct Layout {
     pub is_without_rowid: bool,
     /// For each field of a record, the column whose value it holds, if any.
     pub fields: Vec<Option<usize>>,
-    /// Present for a virtual table.
+    /// The shadow tables, if this is a virtual table.
     pub shadows: Option<Shadows>,
 }
 
@@ -35,7 +35,7 @@ pub struct Column {
 }
 
 impl Column {
-    /// Whether it is declared `BOOLEAN` or `BOOL`. SQLite stores 0 and 1 there.
+    /// Whether the column is declared `BOOLEAN` or `BOOL`. SQLite stores its values as 0 and 1.
     pub fn is_boolean(&self) -> bool {
         ["BOOLEAN", "BOOL"]
             .iter()
@@ -46,8 +46,8 @@ impl Column {
 /// The ordinary tables in which a virtual table keeps its content.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Shadows {
-    /// Their names, sorted.
+    /// The shadow tables' names, sorted.
     pub tables: Vec<String>,
-    /// The one whose records are the virtual table's rows. Only FTS5 with its own content has one.
+    /// The shadow table whose records are the virtual table's rows. Only FTS5 with its own content has one.
     pub content: Option<String>,
 }

@@ -1,41 +1,41 @@
-//! What each database has cost a node during a few seconds.
+//! The load that each database puts on a node, measured over a few seconds.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::DatabaseId;
 
-/// The route that measures it.
+/// The endpoint that measures the load.
 pub const LOAD_PATH: &str = "/tidemark/v1/load";
 
-/// The sums of one database.
+/// One database's totals during a measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Load {
-    /// The processor time of its statements in microseconds, also of those that fail or still run.
+    /// The CPU time of statements in microseconds, including failed and running ones.
     pub processor_us: u64,
-    /// The rows that its finished statements have read.
+    /// The rows read by finished statements.
     pub rows_read: u64,
-    /// The rows that they have written, with the entries of indexes.
+    /// The rows written by finished statements, including index entries.
     pub rows_written: u64,
     /// The requests that were answered, forwarded ones included.
     pub requests: u64,
-    /// Those of them that got status 429.
+    /// The requests that got status 429.
     pub refusals: u64,
-    /// How long their clients have waited in all, in microseconds.
+    /// The total latency of the requests, in microseconds.
     pub wait_us: u64,
-    /// The bytes of their answers before compression, without streams.
+    /// The response bytes before compression, excluding streams.
     pub bytes_sent: u64,
 }
 
 /// A database and its load.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DatabaseLoad {
-    /// Its identifier.
+    /// The database's UUID.
     pub uuid: DatabaseId,
-    /// Its name.
+    /// The database's name.
     pub name: String,
-    /// What it has cost.
+    /// The database's totals.
     #[serde(flatten)]
     pub load: Load,
 }
@@ -43,7 +43,7 @@ pub struct DatabaseLoad {
 /// One measurement of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LoadReport {
-    /// How long it took, in milliseconds.
+    /// The measurement's duration, in milliseconds.
     pub duration_ms: u64,
     /// The number of databases that had any load. `databases` may have fewer.
     pub total_count: usize,
@@ -51,7 +51,7 @@ pub struct LoadReport {
     pub databases: Vec<DatabaseLoad>,
 }
 
-/// The figure by which databases are ranked.
+/// The metric by which databases are ranked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, derive_more::Display)]
 #[serde(rename_all = "lowercase")]
 #[display(rename_all = "lowercase")]
@@ -73,7 +73,7 @@ pub enum LoadOrder {
 }
 
 impl Load {
-    /// Returns what it is ranked by. The processor time and then the requests decide between equal figures.
+    /// Returns the sort key for `order`. Ties are broken by CPU time, then by requests.
     pub fn rank(&self, order: LoadOrder) -> [u64; 3] {
         let figure = match order {
             LoadOrder::Processor => self.processor_us,

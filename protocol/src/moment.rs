@@ -1,4 +1,4 @@
-//! The one way to write a moment, for HTTP, the program and the shell.
+//! The syntax for naming a past state (a *moment*), shared by the HTTP API, the CLI and the shell.
 
 use std::fmt;
 use std::str::FromStr;
@@ -36,7 +36,7 @@ pub enum Moment {
 pub struct ShortBookmark {
     /// The epoch of the state.
     pub epoch: Epoch,
-    /// Its sequence number.
+    /// The sequence number of the state.
     pub seq: Seq,
 }
 
@@ -66,7 +66,7 @@ impl Moment {
         }
     }
 
-    /// Returns the moment as a [`Past`], unless only the leader can say what it means.
+    /// Converts to a [`Past`]. Returns `None` for the forms that only the leader can resolve.
     pub fn as_past(self) -> Option<Past> {
         match self {
             Self::Time(time_ms) => Some(Past::Time(time_ms)),
@@ -80,7 +80,7 @@ fn parse(text: &str, zone: &TimeZone) -> Result<Moment, String> {
     if let Ok(bookmark) = text.parse() {
         return Ok(Moment::Bookmark(bookmark));
     }
-    // The shell prints `at 1.42`.
+    // Accept the prefix with which the shell prints a state, as in `at 1.42`.
     let text = text.strip_prefix("at ").unwrap_or(text);
     if text.eq_ignore_ascii_case("now") {
         return Ok(Moment::Ago(Duration::ZERO));
@@ -99,7 +99,7 @@ fn parse(text: &str, zone: &TimeZone) -> Result<Moment, String> {
     {
         return Ok(Moment::Short(ShortBookmark { epoch, seq }));
     }
-    // Unlike jiff, this takes any number of digits after the seconds.
+    // Try humantime first: unlike jiff, it accepts any number of fractional digits.
     let strict = humantime::parse_rfc3339(text).ok();
     if let Some(since) = strict.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
         return Ok(Moment::Time(millis(since)));

@@ -37,7 +37,7 @@ use crate::retry::Retry;
 use crate::rights::Rights;
 use crate::value::Statement;
 
-/// What accompanies a request from the gateway down to SQLite: who calls, until when, and under which id.
+/// The request context that is passed from the gateway down to SQLite: the caller's rights, the deadline and the request id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Call {
     /// The caller's rights on the database that the request is about. Without the right to write, statements are refused
@@ -45,7 +45,7 @@ pub struct Call {
     pub rights: Rights,
     /// The deadline. It is on the runtime's clock, so only `tidemark_host::Deadline` compares it with the present.
     pub expires: Instant,
-    /// The time that was left when the node was called. Errors name it.
+    /// The time that was left when the node was called, for error messages.
     pub limit: Duration,
     /// The id of the request, if it has one. A retry with the same id counts once.
     pub request: Option<RequestId>,
@@ -64,7 +64,7 @@ pub struct Execute {
     pub read: ReadContract,
     /// Bounds the age of the state, or names a past state.
     pub freshness: Freshness,
-    /// Decides what happens if this node does not reach such a state in time.
+    /// What to do if this node cannot satisfy `read` and `freshness` in time.
     pub on_miss: OnMiss,
     /// Shape of the answer.
     pub shape: AnswerShape,
@@ -117,10 +117,10 @@ impl Execute {
 /// `BEGIN` and `COMMIT`. Unless the client has a connection, the statements then commit only if no foreign key is violated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Rules {
-    /// They run in one transaction, which they may not begin or end.
+    /// The statements run in one transaction, which they may not begin or end.
     #[default]
     Request,
-    /// They are a script: `BEGIN`, `COMMIT` and `END` do nothing, and no rows are returned. The answer has one element,
+    /// The statements are a script: `BEGIN`, `COMMIT` and `END` do nothing, and no rows are returned. The answer has one element,
     /// which sums up all statements and has their number in `num_queries`.
     Script,
 }
@@ -142,42 +142,42 @@ pub struct Answer {
     pub results: Bytes,
     /// The state that was read or written.
     pub bookmark: Bookmark,
-    /// Whether a recorded answer of an earlier try was repeated.
+    /// Whether this is a replay of the stored response to an earlier attempt.
     pub repeated: bool,
     /// What the statements cost. It is zero for a repeated answer.
     pub tally: Tally,
     /// How fresh the state was, and how long the node waited for it.
     pub delivered: Delivered,
-    /// The state of the client's connection now, if it brought one. `None` also if the answer was repeated.
+    /// The connection state after the statements. `None` if the request had none, or if the response is a replay.
     pub connection: Option<Box<ConnectionState>>,
 }
 
-/// An export that was written to its end.
+/// The result of a completed export.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Exported {
-    /// The state that was written.
+    /// The state that was exported.
     pub bookmark: Bookmark,
 }
 
-/// A database as the catalogue has it.
+/// A database's description, based on its catalogue entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DatabaseInfo {
-    /// Its identifier.
+    /// The database's UUID.
     pub uuid: DatabaseId,
-    /// Its name, unique in the cluster.
+    /// The database's name, unique in the cluster.
     pub name: String,
-    /// When it was created: ISO 8601 with milliseconds and `Z`.
+    /// The creation time, in ISO 8601 with milliseconds and `Z`.
     pub created_at: String,
     /// The hint given at creation, lowercase.
     pub primary_location_hint: Option<String>,
     /// The jurisdiction given at creation.
     pub jurisdiction: Option<String>,
-    /// Whether replicas hold it.
+    /// Whether replicas hold the database.
     pub replicated: bool,
-    /// The bytes that its file may grow to, if it has a limit of its own.
+    /// The maximum file size in bytes, if the database has its own limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
-    /// What limits its tokens.
+    /// The restrictions on the database's tokens.
     #[serde(flatten)]
     pub restrictions: Restrictions,
     /// Bytes of the file on this node.
@@ -188,10 +188,10 @@ pub struct DatabaseInfo {
     pub primary_region: Region,
     /// Region of the cell's first leader.
     pub first_region: Region,
-    /// The cell that has it, in a cluster of several.
+    /// The database's cell, if the cluster has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cell: Option<CellId>,
-    /// Only in the answer to an undeletion: nothing proves that the history had the last state.
+    /// Set only in the response to an undeletion, if the history may have lacked the database's last writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_lack_writes: bool,
 }
@@ -210,7 +210,7 @@ pub struct ListDatabases {
 /// One page of a list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DatabaseList {
-    /// The page.
+    /// The databases on this page.
     pub databases: Vec<DatabaseInfo>,
     /// The number of matching databases on all pages.
     pub total: u64,
@@ -219,9 +219,9 @@ pub struct DatabaseList {
 /// A signed token that was revoked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RevokedToken {
-    /// Its `jti` claim.
+    /// The token's `jti` claim.
     pub id: String,
-    /// When it expires, in seconds since 1970. `None`: never, or it is not known.
+    /// The token's expiry, in seconds since 1970. `None`: never, or unknown.
     #[serde(default)]
     pub expires: Option<u64>,
 }
@@ -231,7 +231,7 @@ impl RevokedToken {
     pub const ID_BYTES_MAX: usize = 128;
     /// The largest number of revoked tokens that the catalogue keeps.
     pub const COUNT_MAX: usize = 1000;
-    /// The latest expiry, in seconds since 1970: the catalogue has no larger numbers.
+    /// The latest allowed expiry, in seconds since 1970. It is the largest integer that the catalogue can store.
     pub const EXPIRES_MAX: u64 = i64::MAX.unsigned_abs();
 
     /// Reads the body of a request. Unknown keys are ignored.

@@ -29,18 +29,18 @@ pub struct PatternError;
 /// A database whose name matches a pattern.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MatchedDatabase {
-    /// Its identifier.
+    /// The database's UUID.
     pub uuid: DatabaseId,
-    /// Its name.
+    /// The database's name.
     pub name: String,
-    /// The cell in which the home last knew it.
+    /// The database's cell, as last recorded by the home cell.
     pub cell: CellId,
-    /// The home has not heard that its creation has ended. It may not answer yet, and it may never come to exist.
+    /// The home cell has no confirmation yet that the database was created. It may not respond yet, or never exist.
     pub is_being_created: bool,
 }
 
 impl NamePattern {
-    /// Takes any text for a pattern. A character that no name has matches none.
+    /// Builds a pattern without validating it. With a character that is invalid in names, it matches no database.
     pub fn unchecked(text: &str) -> Self {
         let parts = text.split('*').map(str::to_owned).collect();
         Self { parts }

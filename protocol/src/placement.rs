@@ -9,7 +9,7 @@ use crate::error::Failure;
 use crate::id::{NodeId, Region};
 use crate::regions::Regions;
 
-/// The number of a cell. It is never used again.
+/// The number of a cell. Numbers are never reused.
 #[derive(
     Clone,
     Copy,
@@ -39,41 +39,41 @@ impl FromStr for CellId {
     }
 }
 
-/// Whether a cell takes databases.
+/// Whether a cell accepts new databases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CellState {
-    /// It takes new and moved databases.
+    /// The cell accepts new and moved databases.
     Open,
-    /// It serves the databases that it has, and takes no more.
+    /// The cell serves its existing databases, and accepts no more.
     Draining,
-    /// It has left the cluster. Nothing is sent to it.
+    /// The cell has left the cluster. Nothing is sent to it.
     Removed,
 }
 
 /// A member of a cell, as the other cells know it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CellVoter {
-    /// Its id, unique in the cluster.
+    /// The node's id, unique in the cluster.
     pub node: NodeId,
-    /// Its base URL.
+    /// The node's base URL.
     pub url: String,
-    /// Where its disk is.
+    /// The region in which the node stores its data.
     pub region: Region,
 }
 
 /// One cell in the cluster settings.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CellEntry {
-    /// Its number.
+    /// The cell's number.
     pub id: CellId,
-    /// The region in which it takes writes.
+    /// The region in which the cell accepts writes.
     pub region: Region,
-    /// Whether it takes databases.
+    /// Whether the cell accepts new databases.
     pub state: CellState,
-    /// The members that it last reported to the home.
+    /// The members that the cell last reported to the home cell.
     pub voters: Vec<CellVoter>,
-    /// Whether one of them makes a backup. Versions before 0.3.0 do not say.
+    /// Whether one of the voters makes backups. Versions before 0.3.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<bool>,
 }
@@ -95,13 +95,13 @@ pub struct Cells {
     pub all: BTreeMap<CellId, CellEntry>,
 }
 
-/// Where a database should be.
+/// The requested placement of a database.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Destination {
-    /// Any cell in this region will do.
+    /// Place the database in any cell of this region.
     #[serde(rename = "to", default, skip_serializing_if = "Option::is_none")]
     pub region: Option<Region>,
-    /// Only this cell will do. It overrides the region.
+    /// Place the database in exactly this cell. It overrides `region`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cell: Option<CellId>,
 }
@@ -129,7 +129,7 @@ impl Cells {
 
     /// Chooses among the open cells that the jurisdiction allows. Within a region, a hash of the name decides.
     ///
-    /// With a `fallback` the wanted region is only a hint: next comes that region, and then that of the lowest cell.
+    /// With a `fallback` the wanted region is only a hint: `fallback` is tried next, then the region of the lowest-numbered cell.
     pub fn choose(
         &self,
         name: &str,
@@ -181,14 +181,14 @@ fn no_cell(
     Failure::bad_request(text)
 }
 
-/// What a client asks about the move of a database. Each is safe to repeat.
+/// A client's request about moving a database. Each is idempotent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveAction {
-    /// Begins a move, unless the database is there or on its way there.
+    /// Starts a move, unless the database is already at the destination or moving there.
     Start(Destination),
     /// Reports on the newest move.
     Status,
-    /// Ends a move that is not yet decided.
+    /// Cancels a move that is not yet decided.
     Cancel,
 }
 
@@ -211,11 +211,11 @@ pub enum MoveState {
 /// The newest move of a database.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MoveStatus {
-    /// How far it has come.
+    /// The move's progress.
     pub state: MoveState,
     /// The cell that has the database now.
     pub cell: CellId,
-    /// The region of that cell.
+    /// The region of `cell`.
     pub region: Region,
     /// The target of the move.
     pub to_cell: Option<CellId>,
@@ -235,7 +235,7 @@ pub struct MoveReport {
     /// The newest move.
     #[serde(flatten)]
     pub status: MoveStatus,
-    /// When it began, ended or failed, in ISO 8601. A move that failed is on record for eight days.
+    /// When the move began, ended or failed, in ISO 8601. A move that failed is on record for eight days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_at: Option<String>,
 }

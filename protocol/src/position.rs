@@ -90,9 +90,9 @@ pub struct StateChecksum(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, derive_more::Display)]
 #[display("{epoch}.{seq}:{checksum}")]
 pub struct Position {
-    /// The history it belongs to.
+    /// The epoch, which rises with each disaster recovery.
     pub epoch: Epoch,
-    /// Its place in that history.
+    /// The transaction's sequence number.
     pub seq: Seq,
     /// The checksum of the database's content.
     pub checksum: StateChecksum,

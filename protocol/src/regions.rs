@@ -13,11 +13,11 @@ use crate::error::Failure;
 use crate::id::Region;
 use crate::node::CreateDatabase;
 
-/// D1's regions, any of which may be a hint.
+/// D1's regions, which are always valid location hints.
 const HINTS: [&str; 6] = ["wnam", "enam", "weur", "eeur", "apac", "oc"];
 /// D1's jurisdictions, which exist whether or not a region lies in them.
 const JURISDICTIONS: [&str; 3] = ["eu", "fedramp", "us"];
-/// What D1's regions lie in as long as nothing else is said. None of them is FedRAMP-authorised by its name.
+/// The default jurisdictions of D1's regions. None is in `fedramp`: a region's name implies no such authorisation.
 const REGIONS: [(&str, &[&str]); 4] = [
     ("WEUR", &["eu"]),
     ("EEUR", &["eu"]),
@@ -31,12 +31,12 @@ const JURISDICTION_BYTES_MAX: usize = 32;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegionSettings {
-    /// The jurisdictions that it lies in.
+    /// The jurisdictions that the region belongs to.
     #[serde(default)]
     pub jurisdictions: BTreeSet<String>,
 }
 
-/// The regions of a cluster that there is something to say of.
+/// The configured regions of a cluster, with their jurisdictions.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Regions(BTreeMap<Region, RegionSettings>);
@@ -56,7 +56,7 @@ impl Default for Regions {
 }
 
 impl Regions {
-    /// Whether data of this jurisdiction may lie in `region`. Without a jurisdiction it may lie anywhere.
+    /// Whether data of this jurisdiction may be stored in `region`. Without a jurisdiction it may be stored anywhere.
     pub fn allow(&self, jurisdiction: Option<&str>, region: &Region) -> bool {
         let Some(jurisdiction) = jurisdiction else {
             return true;
@@ -65,7 +65,7 @@ impl Regions {
         settings.is_some_and(|settings| settings.jurisdictions.contains(jurisdiction))
     }
 
-    /// Those of `jurisdictions` in which `region` does not lie.
+    /// Returns those of `jurisdictions` that do not include `region`.
     pub fn outside<'a>(
         &self,
         region: &Region,

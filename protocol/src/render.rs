@@ -30,7 +30,7 @@ pub use self::script::ScriptRenderer;
 use crate::value::ValueRef;
 use crate::{Cause, ConnectionState, Failure, FailureKind};
 
-/// A client should retry after this time, when other answers may have been sent.
+/// The retry delay suggested when memory is short. By then other responses may have been sent and freed.
 const SENT_WAIT: Duration = Duration::from_secs(1);
 
 /// What a sink needs of each statement.
@@ -39,24 +39,24 @@ pub enum Interest {
     /// The rows.
     #[default]
     Rows,
-    /// Its rows, and the declared types of their columns.
+    /// The rows, and the declared types of the columns.
     TypedRows,
-    /// What it is. It does not run.
+    /// Only the statement's parameters and columns. The statement does not run.
     Description,
 }
 
-/// What SQLite says of a statement that was compiled.
+/// The metadata of a prepared statement.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Description<'a> {
-    /// The names of its parameters, as they are written. `None` for `?`.
+    /// The parameter names as written. `None` for `?`.
     pub parameters: Vec<Option<&'a str>>,
-    /// The names of its columns.
+    /// The result columns' names.
     pub columns: Vec<&'a str>,
-    /// The types that the tables declare for them. `None` for what is computed.
+    /// The result columns' declared types. `None` for an expression.
     pub types: Vec<Option<&'a str>>,
-    /// Whether it is an EXPLAIN.
+    /// Whether the statement is an EXPLAIN.
     pub is_explain: bool,
-    /// Whether it cannot write.
+    /// Whether the statement is read-only.
     pub is_read_only: bool,
 }
 
@@ -68,7 +68,7 @@ pub trait ResultSink {
         Interest::Rows
     }
 
-    /// The state of its client's connection, if that has one. The statements begin with it, and change it if they succeed.
+    /// Returns the client's connection state, if any. The statements start from it, and update it if they succeed.
     fn connection(&mut self) -> Option<&mut ConnectionState> {
         None
     }
@@ -86,7 +86,7 @@ pub trait ResultSink {
         Ok(())
     }
 
-    /// A text of the request starts. It may hold several statements, or none.
+    /// One of the request's SQL strings starts. It may hold several statements, or none.
     fn begin_text(&mut self) {}
 
     /// A statement starts.
@@ -98,8 +98,8 @@ pub trait ResultSink {
         let _ = word;
     }
 
-    /// Its result columns, before its first row. Not called for a statement without columns. An error
-    /// stops the request: names may be as long as SQL, and come without a single row.
+    /// Receives a statement's result columns, if it has any, before the first row. An error stops the request: column names alone can
+    /// be as long as the SQL.
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {
         let _ = names;
         Ok(())
@@ -116,7 +116,7 @@ pub trait ResultSink {
         Ok(())
     }
 
-    /// The statement is complete. An error stops the request: statements without rows add up too.
+    /// The statement is complete. An error stops the request: statements without rows also grow the response.
     fn end_statement(&mut self, statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
         let _ = statistics;
         Ok(())
@@ -139,40 +139,40 @@ pub trait ResultSink {
         Ok(())
     }
 
-    /// Forget everything: the request starts again from its first statement.
+    /// Discards all output, because the request restarts from its first statement.
     fn reset(&mut self);
 
-    /// The answer so far as bytes, to be recorded with the transaction for retries. Asked between
-    /// statements, as at the commit, it is a complete JSON array.
+    /// Returns the response so far, to be stored with the transaction for retries. Between statements, such as at the commit, it is a
+    /// complete JSON array.
     fn recorded(&self) -> &[u8] {
         &[]
     }
 }
 
-/// The answer outgrew its bound.
+/// The response exceeded a size or memory limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AnswerLimit {
     /// Too many bytes.
     #[error("the answer exceeds the limit of {max} bytes")]
     Bytes {
-        /// The bound.
+        /// The limit.
         max: usize,
     },
     /// Too many rows.
     #[error("the answer exceeds the limit of {max} rows")]
     Rows {
-        /// The bound.
+        /// The limit.
         max: u64,
     },
-    /// Too many bytes beside the answers to others.
+    /// All responses in flight would together take too much memory.
     #[error(
         "this answer, and those that are being sent, would take more than {max} bytes of this node's memory"
     )]
     Together {
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// The statement would fit if it ran alone.
+    /// Other requests hold the memory that the statement needs. It would fit if it ran alone.
     #[error("other requests take the memory of this node that the statement needs; try again")]
     Memory,
 }
@@ -209,7 +209,7 @@ pub struct StatementStatistics {
     pub rows_written: u64,
     /// Rows that the statement itself changed, without triggers and cascades.
     pub affected: i64,
-    /// The rowid of the last row that it inserted. For an UPDATE or a DELETE, of the last that its connection inserted.
+    /// The rowid that the statement last inserted. For an UPDATE or a DELETE, the connection's last inserted rowid.
     pub inserted: Option<i64>,
 }
 
@@ -231,18 +231,18 @@ impl StatementStatistics {
     }
 }
 
-/// An answer, and what it cost.
+/// A rendered response, with its statistics.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Rendered {
     /// D1's `result` array.
     pub results: Bytes,
-    /// What its statements came to.
+    /// The totals of the statements.
     pub tally: Tally,
-    /// The state of the client's connection behind them, if it has one.
+    /// The client's connection state after the statements, if it has one.
     pub connection: Option<Box<ConnectionState>>,
 }
 
-/// What the statements of a request came to, for statistics.
+/// The totals over a request's statements, for statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Tally {
     /// Statements that ran.
@@ -280,27 +280,27 @@ pub enum RowShape {
     /// The statement results of libSQL's remote protocol, where each value names its type, whatever the
     /// [`ValueForm`].
     Typed,
-    /// What the statements are, in that protocol's form. They do not run.
+    /// Statement descriptions in the format of libSQL's remote protocol. The statements do not run.
     Descriptions,
 }
 
-/// What one element of an answer stands for.
+/// Whether the `result` array has one element per statement or per SQL string.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Elements {
-    /// A statement (the REST API).
+    /// One element per statement (the REST API).
     #[default]
     Statements,
-    /// A text (a Worker's binding): the rows of its last statement, and in `meta` what all of them cost
-    /// and changed. Nothing for a text without statements.
+    /// One element per SQL string (a Worker's binding), with its last statement's rows and the totals in `meta`. A string without
+    /// statements gets no element.
     Texts,
 }
 
 /// Shape of an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AnswerShape {
-    /// Of the rows.
+    /// The format of the rows.
     pub rows: RowShape,
-    /// Of the array around them.
+    /// Whether there is one result per statement or per SQL string.
     pub elements: Elements,
 }
 
@@ -316,7 +316,7 @@ impl From<RowShape> for AnswerShape {
 /// How values are written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ValueForm {
-    /// As D1 has them: every number a JavaScript double, blobs as arrays of bytes.
+    /// D1's encoding: every number a JavaScript double, blobs as arrays of bytes.
     #[default]
     D1,
     /// Without loss: 64-bit integers, reals always with a point or exponent, blobs as
@@ -324,21 +324,21 @@ pub enum ValueForm {
     Exact,
 }
 
-/// Who ran the statements: the same in every element of an answer.
+/// The node that ran the statements, as reported in each result's `meta`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServedBy {
     /// Region of the node.
     pub region: String,
-    /// Whether it is the primary.
+    /// Whether the node is the primary.
     pub primary: bool,
 }
 
-/// Bounds of one answer.
+/// The size limits of one response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AnswerBounds {
-    /// Rows of all statements together.
+    /// The most rows of all statements together.
     pub rows_max: u64,
-    /// Bytes of JSON. Bounds the statements of a request too: each takes some hundred bytes of `meta`.
+    /// The most bytes of JSON. This also limits the number of statements, as each adds a few hundred bytes of `meta`.
     pub bytes_max: usize,
 }
 
@@ -351,15 +351,15 @@ impl Default for AnswerBounds {
     }
 }
 
-/// Room for the answer of a point read.
+/// The initial buffer capacity, enough for a point read's response.
 const CAPACITY_INITIAL: usize = 1024;
-/// Room for a column's name, with quotes and colon.
+/// The typical size of a column's JSON key, with quotes and colon.
 const KEY_BYTES_USUAL: usize = 24;
 
-/// One text of a request, while its statements run.
+/// The rendering state of one SQL string of a request, while its statements run.
 #[derive(Clone, Copy, Debug, Default)]
 struct Text {
-    /// Offset of its element; that of the closing bracket while there is none.
+    /// The buffer offset of the SQL string's result, or of the closing bracket until it has one.
     start: usize,
     sum: Option<StatementStatistics>,
 }
@@ -372,23 +372,22 @@ pub struct Renderer {
     form: ValueForm,
     bounds: AnswerBounds,
     meta: Meta,
-    /// A complete array between statements.
+    /// The output buffer. Between statements it is a complete JSON array.
     out: Vec<u8>,
     reservation: Reservation,
-    /// Where the element of the text in hand begins, and what its statements came to so far.
+    /// The current SQL string's buffer offset and running totals.
     text: Text,
-    /// Of all statements.
+    /// The totals over all statements.
     tally: Tally,
     rows_of_statement: u64,
-    /// Whether the statement in hand has announced its columns.
+    /// Whether the current statement has reported its columns.
     has_columns: bool,
-    /// `"name":` of all columns of the statement in hand, one behind the other.
+    /// The concatenated `"name":` keys of the current statement's columns.
     keys: Vec<u8>,
-    /// Where each column's key lies in `keys`; empty for one that a later column of the same name
-    /// hides in an object.
+    /// Each column's range in `keys`. Empty if a later column of the same name shadows it.
     key_ranges: Vec<Range<usize>>,
     first_cell: bool,
-    /// A cell was left out because it would have burst the bound on bytes.
+    /// A value was skipped because it would have exceeded the byte limit.
     overflowed: bool,
     connection: Option<Box<ConnectionState>>,
 }
@@ -440,7 +439,7 @@ impl Renderer {
         }
     }
 
-    /// Call it before copying a name, which may be as long as the SQL.
+    /// Fails if `bytes` more would exceed the limit. Call it before copying a name, which may be as long as the SQL.
     fn check_room(&self, bytes: usize) -> Result<(), AnswerLimit> {
         let max = self.bounds.bytes_max;
         if self.out.len().saturating_add(bytes) > max {
@@ -500,7 +499,7 @@ impl ResultSink for Renderer {
             self.out.truncate(self.text.start);
             self.out.push(b']');
         }
-        // The closing bracket of the array makes room.
+        // Remove the array's closing bracket, to append another element.
         let end = self.out.pop();
         debug_assert_eq!(
             end,
@@ -534,7 +533,7 @@ impl ResultSink for Renderer {
                 self.keys.reserve(names.len() * KEY_BYTES_USUAL);
                 for (index, name) in names.iter().enumerate() {
                     let start = self.keys.len();
-                    // Before the copy, here and below, as with cells.
+                    // Check the limit before copying the name, which may be huge.
                     if start.saturating_add(name.len()) > bytes_max {
                         return Err(AnswerLimit::Bytes { max: bytes_max });
                     }
@@ -585,7 +584,7 @@ impl ResultSink for Renderer {
             RowShape::Objects => self.key_ranges[index].clone(),
             RowShape::Arrays | RowShape::Typed | RowShape::Descriptions => 0..0,
         };
-        // Before the copy, not after: a row may be far larger than the bound.
+        // Check the limit before copying: a row may be far larger than the limit.
         let bytes = bytes.saturating_add(key.len());
         if self.overflowed || self.out.len().saturating_add(bytes) > self.bounds.bytes_max {
             self.overflowed = true;
@@ -635,7 +634,7 @@ impl ResultSink for Renderer {
         if self.shape == RowShape::Typed {
             hrana::statistics(&mut self.out, statistics);
             if self.form == ValueForm::Exact {
-                // Only our own client asks for this form, and it reports D1's account on every route.
+                // Only Tidemark's own client requests exact values, and it reports D1's `meta` on every route.
                 self.meta.write(&mut self.out, statistics);
             }
             self.out.extend_from_slice(b"}]");
@@ -675,7 +674,7 @@ impl ResultSink for Renderer {
             ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
         };
         self.check_room(bytes)?;
-        // What follows the last long value should not double the buffer.
+        // Reserve some slack, so that the bytes after the last long value do not double the buffer.
         let more = bytes + CAPACITY_INITIAL;
         self.reservation.hold(self.out.len() + more, memory)?;
         self.out.reserve(more);

@@ -1,7 +1,7 @@
-//! The age of a retry, by which a node tells whether the cluster may have forgotten the first try.
+//! The age of a retry, from which a node decides whether the first attempt's request id may have expired.
 //!
-//! The client measures the age up to the moment of sending. The node adds the time since then, because the client's machine may
-//! sleep while the request is on its way. A first try states no age, so no clock can get it refused.
+//! The client measures the age up to the moment of sending. The node adds the time since then, because the client's machine may sleep
+//! while the request is on its way. A first try states no age, so a wrong clock cannot cause its refusal.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,9 +19,9 @@ pub struct Retry {
 }
 
 impl Retry {
-    /// Our clients send no older retry.
+    /// The maximum age of a retry that Tidemark's clients send.
     pub const SENT_AGE_MAX: Duration = Duration::from_secs(10 * 60);
-    /// A node admits no older retry. It may then wait for two minutes, and ids are remembered for fifteen.
+    /// The maximum age of a retry that a node accepts. The request may then wait 2 minutes, and request ids are kept for 15.
     pub const ADMITTED_AGE_MAX: Duration = Duration::from_secs(12 * 60);
 
     /// Fails with an unknown outcome unless the first try is younger than `remembered`.

@@ -5,17 +5,17 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// One kind of thing that may be done.
+/// A permission on a database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Right {
-    /// See its rows and its schema.
+    /// Read the database's rows and schema.
     Read,
-    /// Change its rows, and read.
+    /// Change rows. Implies `Read`.
     Write,
-    /// Change its schema, and write: whoever drops a table has deleted its rows.
+    /// Change the schema. Implies `Write`, since dropping a table deletes its rows.
     Schema,
-    /// Make, delete and configure databases, and check their copies. What is in them is another matter.
+    /// Create, delete and configure databases, and verify their copies. Implies no right to their content.
     Administer,
 }
 
@@ -23,7 +23,7 @@ impl Right {
     /// Every right.
     pub const ALL: [Right; 4] = [Self::Read, Self::Write, Self::Schema, Self::Administer];
 
-    /// Its name in tokens and messages.
+    /// Returns the right's name in tokens and messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -33,7 +33,7 @@ impl Right {
         }
     }
 
-    /// With those that it brings along.
+    /// Returns the bit mask of this right and of the rights that it implies.
     const fn bits(self) -> u8 {
         match self {
             Self::Read => 0b0001,
@@ -50,7 +50,7 @@ impl fmt::Display for Right {
     }
 }
 
-/// The text is no right's name.
+/// The text is not the name of a right.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is none of read, write, schema and administer")]
 pub struct RightError {
@@ -73,17 +73,17 @@ impl FromStr for Right {
 pub struct Rights(u8);
 
 impl Rights {
-    /// None.
+    /// No rights.
     pub const NONE: Self = Self(0);
     /// Every right.
     pub const ALL: Self = Self(0b1111);
 
-    /// Whether this one is among them.
+    /// Whether the set includes `right`.
     pub const fn has(self, right: Right) -> bool {
         self.0 & right.bits() == right.bits()
     }
 
-    /// These and those.
+    /// Returns the union of both sets.
     #[must_use]
     pub const fn and(self, others: Self) -> Self {
         Self(self.0 | others.0)

@@ -3,8 +3,8 @@
 //! The engine, the gateway and the shell all use it, so they agree on where a statement ends. Only SQLite knows what a statement
 //! means. The engine's tests compare the ends of statements with `sqlite3_complete`.
 //!
-//! There is one difference. Texts copied from web pages have Unicode spaces between their words, above all U+00A0. SQLite takes
-//! them for letters. Here they are blank, and the engine replaces them with ASCII spaces before SQLite sees them.
+//! There is one difference. Texts copied from web pages have Unicode spaces between their words, above all U+00A0. SQLite treats them
+//! as letters. Here they are whitespace, and the engine replaces them with ASCII spaces before SQLite sees them.
 
 mod read_only;
 
@@ -12,10 +12,10 @@ use std::borrow::Cow;
 
 pub use self::read_only::only_reads;
 
-/// What a token is.
+/// The kind of a SQL token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenKind {
-    /// A space or a comment. Only [`first_token`] returns these. A comment that does not close has the rest of the text.
+    /// Whitespace or a comment. Only [`first_token`] returns these. An unclosed comment extends to the end of the text.
     Blank,
     /// A keyword, or a name without quotes.
     Word,
@@ -31,31 +31,31 @@ pub enum TokenKind {
     Unclosed,
 }
 
-/// A piece of SQL that is no space and no comment.
+/// A SQL token other than whitespace or a comment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Token<'t> {
-    /// What it is.
+    /// The token's kind.
     pub kind: TokenKind,
-    /// Its offset in the text.
+    /// The token's byte offset in the SQL.
     pub start: usize,
-    /// Its text, with the quotes.
+    /// The token's text, including any quotes.
     pub text: &'t str,
-    /// Whether it is a semicolon that ends a statement. Those in the body of a trigger do not.
+    /// Whether the token is a semicolon that ends a statement. Those in the body of a trigger do not.
     pub ends_statement: bool,
 }
 
 impl Token<'_> {
-    /// Whether it is this keyword or sign.
+    /// Whether the token is this keyword or punctuation, ignoring case.
     pub fn is(&self, word: &str) -> bool {
         self.text.eq_ignore_ascii_case(word)
     }
 
-    /// Whether it is one of these keywords or signs.
+    /// Whether the token is one of `words`, ignoring case.
     pub fn is_any(&self, words: &[&str]) -> bool {
         words.iter().any(|word| self.is(word))
     }
 
-    /// The offset behind it.
+    /// Returns the byte offset just past the token.
     pub fn end(&self) -> usize {
         self.start + self.text.len()
     }
@@ -170,7 +170,7 @@ impl<'t> Iterator for Tokens<'t> {
     }
 }
 
-/// Where a statement stands. One ends at the next semicolon, but a CREATE TRIGGER at `; END ;`.
+/// The state machine that finds a statement's end: the next semicolon, or `; END ;` for a CREATE TRIGGER.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Start,
@@ -191,7 +191,7 @@ impl State {
             Self::Trigger | Self::TriggerSemicolon | Self::TriggerEnd => Self::Trigger,
             Self::Start if token.is("EXPLAIN") => Self::Explain,
             Self::Start | Self::Explain if token.is("CREATE") => Self::Create,
-            // EXPLAIN QUERY PLAN.
+            // Stay in this state through the words of EXPLAIN QUERY PLAN.
             Self::Explain if !token.is_any(&["EXPLAIN", "TEMP", "TEMPORARY", "TRIGGER", "END"]) => {
                 Self::Explain
             }
@@ -219,7 +219,7 @@ fn blank(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// Returns the length of the space beyond ASCII that `text` begins with.
+/// Returns the length of the non-ASCII space that `text` begins with.
 #[inline]
 fn unicode_space(text: &[u8]) -> Option<usize> {
     match text {
@@ -247,7 +247,7 @@ fn quoted(text: &[u8], mut from: usize, close: u8, kind: TokenKind) -> (TokenKin
     (TokenKind::Unclosed, text.len())
 }
 
-/// Returns the length of a number in any notation, with the letters that stick to it.
+/// Returns the length of a number in any notation, including any letters that directly follow it.
 fn number(text: &[u8]) -> usize {
     let is_hex = matches!(text, [b'0', b'x' | b'X', ..]);
     let goes_on = |at: usize| match text[at - 1..] {

@@ -6,14 +6,14 @@ use crate::error::Failure;
 use crate::id::DatabaseId;
 use crate::node::CreateDatabase;
 
-/// A request whose properties are sound, as far as that can be known without the template.
+/// A request to create a database from a template, validated as far as is possible without the template.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FromTemplate {
     /// The name or UUID of the template.
     pub template: String,
     /// The name of the new database.
     pub name: String,
-    /// Nobody has asked for the database. A token with this template has named it, and it did not exist.
+    /// Whether the creation is implicit: a token with this template accessed a database that did not exist yet.
     pub is_first_use: bool,
     asked: CreateBody,
 }
@@ -35,7 +35,7 @@ impl FromTemplate {
         })
     }
 
-    /// Returns the request for a database that a token has named.
+    /// Builds the implicit request for a missing database that a token with this template has accessed.
     pub fn on_first_use(template: &str, name: &str) -> Result<Self, Failure> {
         let from = Self::new(CreateBody {
             name: Some(name.to_owned()),
@@ -48,7 +48,7 @@ impl FromTemplate {
         })
     }
 
-    /// Returns the settings of the new database. It takes from the template those that the request leaves out, except its place.
+    /// Returns the new database's settings. Those that the request omits come from the template, except for the location.
     pub fn settings(&self, template: &CatalogueEntry) -> Result<CreateDatabase, Failure> {
         let mut asked = self.asked.clone();
         if let Some(bound) = &template.jurisdiction
@@ -67,7 +67,7 @@ impl FromTemplate {
     }
 }
 
-/// The failure for a template that does not exist. It must not pass for that of the database which a request names.
+/// The failure for a missing template. It differs from `NoDatabase`, which would seem to refer to the requested database.
 pub fn no_template(template: &str) -> Failure {
     invalid_property("template", format!("there is no database '{template}'"))
 }

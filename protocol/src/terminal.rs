@@ -9,7 +9,7 @@ pub fn reorders_text(character: char) -> bool {
     )
 }
 
-/// Whether a character must be spelt out at a terminal. Tabs and line breaks may stay.
+/// Whether a character must be escaped for a terminal. Tabs and line feeds need not be.
 pub fn steers_terminal(character: char) -> bool {
     character.is_control() && !matches!(character, '\n' | '\t') || reorders_text(character)
 }

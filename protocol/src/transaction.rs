@@ -25,37 +25,37 @@ const MAGIC: [u8; 4] = *b"TMTX";
 const VERSION: u16 = 1;
 /// Bytes before the first page.
 const HEADER_BYTES: usize = 112;
-/// The CRC covers the bytes from this offset on, which are all that follow it.
+/// The offset just past the CRC field. The CRC covers all bytes from here on.
 const CRC_FROM: usize = 16;
 /// The offset of the page count.
 const PAGE_COUNT_AT: usize = 100;
 /// Bytes of one page with its number.
 const ENTRY_BYTES: usize = 4 + PAGE_SIZE;
 
-/// The size limit of a request's record. It fits 100 MB of SQL with its indexes.
+/// The size limit of a request's transaction record. It fits 100 MB of SQL with its indexes.
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 /// The size limit of any record, such as that of a file of SQL or a restore. Its length must fit 32 bits, with room for the
 /// message around it.
 pub const RECORD_BYTES_MAX: usize = (4 << 30) - (64 << 20);
-/// The size limit of a recorded answer. A longer one is not recorded, so a retry learns only the position at which the first
-/// try committed.
+/// The size limit of the response stored in a record. A longer one is omitted, so a retry gets only the position at which the first
+/// attempt committed.
 pub const ANSWER_BYTES_MAX: usize = 16 << 10;
 
-/// What a record says besides its pages.
+/// The metadata of a transaction record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransactionHeader {
-    /// The database it changes.
+    /// The database that the transaction changes.
     pub database: LocalId,
-    /// The state that it was executed on. It applies to no other.
+    /// The state before the transaction. The record applies only to this state.
     pub base: Position,
-    /// The state it leads to.
+    /// The state after the transaction.
     pub next: Position,
-    /// The client's request, if it named one.
+    /// The client's request id, if it sent one.
     pub request: Option<RequestId>,
-    /// The leader's clock at execution, in milliseconds since 1970. It is 0 in a delta, which takes a copy past many
-    /// transactions and which no leader has proposed.
+    /// The leader's clock at execution, in milliseconds since 1970. It is 0 in a catch-up delta, which spans many transactions and
+    /// was never proposed.
     pub proposed_at_ms: u64,
-    /// Pages of the database afterwards.
+    /// The database's page count after the transaction.
     pub pages_after: u32,
 }
 
@@ -68,7 +68,7 @@ pub struct Transaction {
     encoded: RecordBytes,
 }
 
-/// The bytes determine all other fields that matter.
+/// Compares only the encoded bytes, which determine all other fields that matter.
 impl PartialEq for Transaction {
     fn eq(&self, other: &Self) -> bool {
         self.encoded == other.encoded
@@ -84,9 +84,9 @@ pub enum TransactionError {
     /// Fewer bytes than a header, or than the header says.
     #[error("transaction record has {got} bytes, expected {expected}")]
     Length {
-        /// Bytes given.
+        /// The actual length in bytes.
         got: usize,
-        /// Bytes wanted.
+        /// The expected length in bytes.
         expected: usize,
     },
     /// The bytes do not begin like a record.
@@ -101,30 +101,30 @@ pub enum TransactionError {
         /// The version given.
         got: u16,
     },
-    /// Flags that say something this build does not know.
+    /// The record has flags that this build does not support.
     #[error("transaction record has flags {got:04x}, this build knows none")]
     Flags {
         /// The flags given.
         got: u16,
     },
-    /// Damaged.
+    /// The CRC does not match, so the record is corrupt.
     #[error("transaction record has CRC {got:08x}, its bytes give {expected:08x}")]
     Crc {
-        /// In the record.
+        /// The CRC stored in the record.
         got: u32,
-        /// Computed.
+        /// The CRC computed from the bytes.
         expected: u32,
     },
-    /// Over the bound.
+    /// The record exceeds the size limit.
     #[error("transaction of {got} bytes exceeds the limit of {max}", max = RECORD_BYTES_MAX)]
     TooLarge {
-        /// Bytes given.
+        /// The record's size in bytes.
         got: usize,
     },
     /// The file that backs the record cannot grow.
     #[error("no room for the transaction: {reason}")]
     Room {
-        /// Why.
+        /// The I/O error's message.
         reason: String,
     },
     /// The sequence number does not grow.
@@ -140,15 +140,15 @@ pub enum TransactionError {
     Page {
         /// The page number given.
         page: u32,
-        /// The one before it, 0 at the start.
+        /// The preceding page number, or 0 for the first page.
         previous: u32,
-        /// Pages of the database afterwards.
+        /// The database's page count after the transaction.
         pages_after: u32,
     },
 }
 
 impl Transaction {
-    /// What it says besides its pages.
+    /// Returns the record's metadata.
     pub fn header(&self) -> &TransactionHeader {
         &self.header
     }
@@ -203,7 +203,7 @@ impl Transaction {
         Self::read(encoded, &order, true)
     }
 
-    /// Reads a record whose length and CRC were checked, and whose pages `order` has followed.
+    /// Parses a record whose length and CRC were checked, and whose page numbers `order` has scanned.
     fn read(
         encoded: Bytes,
         order: &PageOrder,
@@ -307,7 +307,7 @@ impl PageOrder {
             return;
         };
         let there = (record.len() - HEADER_BYTES) / ENTRY_BYTES;
-        // If the page count is damaged, the CRC fails too.
+        // The page count is not verified yet. If it is corrupt, the CRC check fails.
         let there = there.min(page_count.get_u32_le() as usize);
         for index in self.count..there {
             let (PageNo(page), _) = entry(&record[HEADER_BYTES..], index);

@@ -1,10 +1,10 @@
-//! What each node counts for each database and day, for billing.
+//! Each node's usage counters per database and day, for billing.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::{DatabaseId, Region};
 
-/// A node answers here with its [`UsageOfDay`].
+/// The endpoint that returns a node's [`UsageOfDay`].
 pub const USAGE_PATH: &str = "/tidemark/v1/usage";
 
 /// The work that requests have caused.
@@ -46,21 +46,21 @@ impl Usage {
 pub struct DatabaseUsage {
     /// The database.
     pub uuid: DatabaseId,
-    /// Its name.
+    /// The database's name.
     pub name: String,
-    /// The usage by the region of the node that the client asked.
+    /// The usage, grouped by the region of the node that received the client's request.
     pub regions: Vec<(Region, Usage)>,
 }
 
-/// What one node has counted on one day.
+/// One node's usage on one day.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UsageOfDay {
     /// The node's id, in hexadecimal.
     pub node: String,
-    /// The day in UTC, such as `2026-12-31`. It is `None` if the node has no usage from the day that was asked for on.
+    /// The day in UTC, such as `2026-12-31`. `None` if the node has no usage on or after the requested day.
     pub day: Option<String>,
     /// The next day for which the node has usage.
     pub next_day: Option<String>,
-    /// The databases that were used on that day.
+    /// The databases that were used on `day`.
     pub databases: Vec<DatabaseUsage>,
 }

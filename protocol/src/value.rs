@@ -21,7 +21,7 @@ pub enum Value {
     Blob(Vec<u8>),
 }
 
-/// Every integer type that always fits; `u64` and `usize` do not, so they are left to the caller.
+/// Implements `From` for integer types that always fit an `i64`. Callers must convert `u64` and `usize` themselves.
 macro_rules! integers {
     ($($type:ty),*) => {$(
         impl From<$type> for Value {
@@ -47,7 +47,7 @@ impl<T: Into<Value>> From<Option<T>> for Value {
     }
 }
 
-/// A value as it lies in a row that is being read.
+/// A value borrowed from the row that is being read.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum ValueRef<'row> {
     /// SQL NULL.
@@ -76,7 +76,7 @@ impl Value {
 }
 
 impl ValueRef<'_> {
-    /// The value on its own. Text that is not UTF-8 has its bad bytes replaced by U+FFFD.
+    /// Returns an owned copy. Invalid UTF-8 in text is replaced by U+FFFD.
     pub fn to_owned(self) -> Value {
         match self {
             Self::Null => Value::Null,

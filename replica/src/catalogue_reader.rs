@@ -1,4 +1,4 @@
-//! Keeps the catalogue in memory up to date with its copy.
+//! Keeps the in-memory catalogue up to date with the local copy of the catalogue database.
 //!
 //! Whenever the copy's position changes, one task reads what is new, and the node adds and removes copies to match.
 
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::copy::DatabaseCopy;
 use crate::state::ReplicaState;
 
-/// Time for reading the whole catalogue.
+/// The timeout for reading the whole catalogue.
 const READ_WAIT: Duration = Duration::from_secs(30);
 /// The pause before a read is tried again after a temporary failure.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ enum RefreshError {
 }
 
 impl RefreshError {
-    /// Whether only another state of the catalogue can help.
+    /// Whether a retry is pointless until the catalogue's copy changes.
     fn is_lasting(&self) -> bool {
         matches!(
             self,
@@ -56,7 +56,7 @@ pub(crate) async fn keep_catalogue(
         if current.readable() && current.position != read_at {
             match refresh(&state, read_at).await {
                 Ok(position) => read_at = Some(position),
-                // An empty database: the cell's first transaction is still to come.
+                // Usually the catalogue is still empty, because the cell's first transaction has not arrived.
                 Err(error) if error.is_lasting() => {
                     tracing::debug!(%error, "no catalogue at {:?}", current.position);
                 }
@@ -107,7 +107,7 @@ async fn refresh(
     Ok(position)
 }
 
-/// Brings the cluster file up to the catalogue, which was read at `position`.
+/// Saves the catalogue's cluster id and the epoch of `position` in the cluster file, if that is out of date.
 async fn note_cluster(state: &Arc<ReplicaState>, position: Position) {
     let Some(cluster) = state.cluster() else {
         return;

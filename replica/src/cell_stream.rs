@@ -1,8 +1,8 @@
 //! A replica's stream from one cell: where its leader is, its term, the connection and the freshness probes.
 //!
 //! The replica's *own* cell is the one that `--upstream` names. Its stream is always connected. The stream from another cell is
-//! connected while a [`StreamUse`] of it exists. Terms, epochs, connection numbers and proofs of two cells are never compared.
-//! Copies, queues and threads are shared.
+//! connected while a [`StreamUse`] of it exists. Terms, epochs, connection numbers and freshness proofs of two cells are never
+//! compared. Copies, queues and threads are shared.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -29,25 +29,25 @@ pub(crate) const CELLS: &str = "cells";
 
 #[derive(Debug)]
 pub(crate) struct CellStream {
-    /// It is `None` for the replica's own cell.
+    /// The cell's id, or `None` for the replica's own cell.
     pub(crate) cell: Option<CellId>,
-    /// Whether the replica holds this cell's catalogue, and all that it lists.
+    /// Whether the replica holds this cell's catalogue, and all databases in it.
     pub(crate) holds_catalogue: bool,
     pub(crate) sources: Sources,
     pub(crate) cluster_file: ClusterFile,
     pub(crate) terms: TermFile,
     pub(crate) probes: FreshnessProbes,
     pub(crate) heartbeat: Arc<Age>,
-    /// What the upstream told a new child, which had to ask for its cluster and cell.
+    /// The upstream's handshake, from which a new child replica gets its cluster and cell.
     pub(crate) upstream: OnceLock<Introduction>,
     /// The number of [`StreamUse`]s.
     uses: watch::Sender<usize>,
-    /// A database of which a source lacked the state here. No source is followed until one has that state.
+    /// A database whose local state a source lacked. No source is followed until one has that state.
     disputed: Mutex<Option<LocalId>>,
     /// The outbox of the current connection.
     outbox: Mutex<Option<Arc<Outbox>>>,
     source_region: Mutex<Option<Region>>,
-    /// Since when a connection is wanted and missing. It is `None` while there is one.
+    /// Since when the stream has been needed but disconnected. `None` while it is connected.
     disconnected_since: Mutex<Option<Instant>>,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct CellStream {
 pub(crate) struct StreamUse(Arc<CellStream>);
 
 impl CellStream {
-    /// Reads what the node in `data` has on disk about the cell.
+    /// Loads the cell's term and cluster files from the data directory `data`.
     pub(crate) fn open(
         data: &DiskPath,
         cell: Option<CellId>,
@@ -84,7 +84,7 @@ impl CellStream {
         }))
     }
 
-    /// Whether a source has ever welcomed this replica on this stream. The term on disk is that of a welcome.
+    /// Whether a source has ever accepted this replica on this stream. A term on disk proves an earlier `Welcome`.
     pub(crate) fn was_welcomed(&self) -> bool {
         self.upstream.get().is_some() || self.terms.newest() > Term(0)
     }
@@ -101,7 +101,7 @@ impl CellStream {
         StreamUse(Arc::clone(self))
     }
 
-    /// Resolves when a connection is wanted, or with `false` when none is.
+    /// Waits until a connection is needed, or with `false` until it is no longer needed.
     pub(crate) async fn wanted(&self, wanted: bool) {
         let mut uses = self.uses.subscribe();
         drop(uses.wait_for(|uses| self.is_wanted(*uses) == wanted).await);
@@ -142,7 +142,7 @@ impl CellStream {
         self.source_region.lock().clone()
     }
 
-    /// The database of which a source lacked the state here.
+    /// Returns the database whose local state a source lacked, if any.
     pub(crate) fn disputed(&self) -> Option<LocalId> {
         *self.disputed.lock()
     }
@@ -152,7 +152,7 @@ impl CellStream {
         *self.disputed.lock() = database;
     }
 
-    /// The sources that are refused, while one is wanted and none is followed.
+    /// Returns the sources that this replica has rejected, while the stream is needed but disconnected.
     pub(crate) fn refused(&self) -> Vec<RefusedSource> {
         if self.is_connected() || !self.is_wanted(*self.uses.borrow()) {
             return Vec::new();

@@ -6,11 +6,12 @@
 //! - **Terms.** A child's stream lasts no longer than the parent's connection to the leader, and has its term.
 //! - **Freshness.** A child's probe counts as confirmed once the leader has answered a later probe of the parent. All that came
 //!   before that answer is in the feed by then. One probe serves all children, and the bound stays on the child's clock.
-//! - **Gaps.** That proof holds only for a database that arrives without a gap. Whatever breaks its stream first tells the children
-//!   *not yet* ([`crate::copy::relay`]). They ask again, and count no answer for the database meanwhile.
-//! - **A child that is ahead** also gets *not yet*, never an older image.
-//! - **Records.** A parent names a child to the leader, and welcomes it when a later probe is answered. The leader has recorded it by then.
-//! - **Kills.** Nothing about children is on disk. A child has verified all that it serves, and continues at any other source.
+//! - **Gaps.** That proof holds only for a database that arrives without a gap. Whatever breaks its stream first sends the children
+//!   `NotYet` ([`crate::copy::relay`]). They subscribe again, and ignore probe replies for the database meanwhile.
+//! - **A child that is ahead** also gets `NotYet`, never an older image.
+//! - **Registration.** A parent reports a child to the leader, and welcomes it when a later probe is answered. The leader has
+//!   recorded it by then.
+//! - **Crashes.** Nothing about children is on disk. A child has verified all that it serves, and continues at any other source.
 //!
 //! A parent has no history. So it leaves a recovered cell, and any doubt about a state, to the leader.
 
@@ -37,9 +38,9 @@ const FEED_BYTES_MAX: usize = 16 << 20;
 /// What the streams to all children share.
 #[derive(Debug)]
 pub(crate) struct Children {
-    /// By [`CellStream::cell`].
+    /// The feed of each cell, keyed by [`CellStream::cell`].
     feeds: Mutex<BTreeMap<Option<CellId>, Weak<Feed>>>,
-    /// It is held while a list of children is made and queued, so that an older list never replaces a newer one.
+    /// Locked while a list of children is built and queued, so that an older list never replaces a newer one.
     reporting: Mutex<()>,
     metrics: ShipperMetrics,
 }
@@ -75,7 +76,7 @@ impl Children {
             .map_or_else(Vec::new, |feed| feed.replicas())
     }
 
-    /// Tells the leader of this cell which children follow it, if they have changed.
+    /// Sends the cell's leader the list of children that follow the cell, if it has changed.
     pub(crate) fn report(&self, stream: &CellStream, outbox: &Outbox) {
         let _reporting = self.reporting.lock();
         outbox.children(self.of(stream));
@@ -87,7 +88,7 @@ impl Children {
             .inspect(|feed| feed.announce_edit(database));
     }
 
-    /// Returns each child once, with the sum of its streams.
+    /// Returns the status of each child, aggregated over its streams from all cells.
     pub(crate) fn all(&self) -> Vec<ReplicaStatus> {
         let feeds: Vec<_> = self
             .feeds

@@ -1,7 +1,7 @@
 //! The cluster that this node belongs to, on disk: `data/cluster`, its identifier, a space, an epoch and a newline.
 //!
-//! The catalogue says the same, and counts wherever it can be read. The file is for the time in which it cannot: it is damaged,
-//! or a restore is about to replace it. The epoch is the newest one for which nothing is left to set aside.
+//! The catalogue has the same values, and takes precedence. The file is the fallback while the catalogue is damaged, or a restore is
+//! about to replace it. The epoch is the newest one for which no diverged copy is left to set aside.
 
 use std::io;
 
@@ -38,16 +38,16 @@ impl ClusterFile {
         })
     }
 
-    /// Returns what the file says.
+    /// Returns the saved cluster id and epoch.
     pub(crate) fn get(&self) -> Option<(ClusterId, Epoch)> {
         *self.saved.lock()
     }
 
-    /// Makes the file say this, durably. Blocks.
+    /// Saves the cluster id and epoch durably. Blocks.
     pub(crate) fn save(&self, cluster: ClusterId, epoch: Epoch) -> io::Result<()> {
         let _writing = self.writing.lock();
         if let Some(directory) = self.path.parent().filter(|it| !it.exists()) {
-            // This is the first file about another cell.
+            // This is the first file of another cell, so create its directory durably.
             directory.create_dir_all()?;
             std::iter::successors(directory.parent(), DiskPath::parent)
                 .take(2)

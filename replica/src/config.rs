@@ -13,20 +13,20 @@ use tidemark_replication::DatabaseConfig;
 pub const BEHIND_MAX: Duration = Duration::from_secs(30);
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
 pub(crate) const INLINE_STEPS_MAX: u64 = 2_000;
-/// Time for connecting, the handshake and the source's welcome, each.
+/// The timeout for each of connecting, the handshake and the source's `Welcome`.
 pub const CONNECT_WAIT: Duration = Duration::from_secs(5);
 /// First pause after a lost connection; doubles up to [`BACKOFF_MAX`].
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Longest pause between two tries to connect.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// Time beyond three heartbeats after which a silent connection is given up.
+/// A connection times out after no message for three heartbeat intervals plus this time.
 pub const SILENCE_SLACK: Duration = Duration::from_millis(500);
-/// Time for opening a database that sleeps.
+/// The timeout for reopening a database that was closed as idle.
 pub(crate) const WAKE_WAIT: Duration = Duration::from_secs(10);
 /// The time in which a cell should replace a lost leader, and this replica should find the new one.
 pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
 
-/// Time without a read after which a copy on demand is no longer followed.
+/// Time without a read after which an on-demand copy is no longer replicated.
 pub const COPIES_IDLE: Duration = Duration::from_secs(3600);
 
 /// The settings of a replica. `Debug` keeps the secret out of logs.
@@ -39,16 +39,16 @@ pub struct ReplicaConfig {
     pub directory: DiskPath,
     pub node: NodeId,
     pub region: Region,
-    /// What lies in which jurisdiction.
+    /// The regions that each jurisdiction allows.
     pub regions: Regions,
     /// The base URLs of voters, among which the replica looks for the leader. It first tries a leader that a voter names, and
     /// voters that joined since it started.
     pub upstreams: Vec<String>,
-    /// The base URLs of the replicas that it follows instead of the leaders, the preferred one first.
+    /// The base URLs of the parent replicas to follow instead of the leaders, the preferred one first.
     pub parents: Vec<String>,
     /// URLs that replace the cell's own addresses of some voters, for tunnels or address translation.
     pub via: HashMap<NodeId, String>,
-    /// Base URL under which clients reach it, for the map of the cluster.
+    /// The base URL at which clients reach this replica, for the map of the cluster.
     pub advertise: Option<String>,
     /// The secret that the source requires.
     pub cluster_secret: ClusterSecret,
@@ -62,13 +62,13 @@ pub struct ReplicaConfig {
     /// Whether the source is asked to compress the stream. What that costs is in
     /// `docs/internals/decisions/0007-stream-compression.md`.
     pub compress: bool,
-    /// Whether it holds the catalogue and all databases of its upstream's cell. It holds any other database on demand.
+    /// Whether the replica holds the catalogue and all databases of its upstream's cell. It fetches others on demand.
     pub holds_all: bool,
-    /// The most bytes of copies on demand. Those that were read within `idle_wait` make no room for new ones.
+    /// The disk limit in bytes for on-demand copies. Those read within `idle_wait` are not evicted for new ones.
     pub copies_disk: Option<u64>,
     /// See [`COPIES_IDLE`].
     pub copies_idle: Duration,
-    /// The databases that it always holds: names, UUIDs, or beginnings of names with `*`.
+    /// The databases that the replica always holds: names, UUIDs, or name prefixes followed by `*`.
     pub pins: Vec<String>,
 }
 

@@ -1,7 +1,7 @@
 //! A replica's copy of one database: the part that all threads share.
 //!
 //! 1. The stream client puts what it receives into the inbox, in order ([`DatabaseCopy::send`]).
-//! 2. A strand takes it out in batches and applies it ([`Applier`]).
+//! 2. A strand (a serial job queue) takes the messages in batches and applies them ([`Applier`]).
 //! 3. The strand publishes the copy's status ([`DatabaseCopy::publish`]). Requests that wait for a bookmark watch it.
 //! 4. Requests read from the open database in the slot ([`DatabaseCopy::open`]). The slot is empty while nothing may be read, so
 //!    it never holds a damaged copy.
@@ -48,9 +48,9 @@ use crate::resources::Resources;
 const BATCH_TRANSACTIONS_MAX: usize = 1024;
 /// Bytes after which a batch takes no further transaction.
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// Batches of one database before the strand lets another have the thread.
+/// The most batches that one database applies before it yields the thread to another.
 const BATCHES_PER_JOB_MAX: usize = 8;
-/// Jobs in a copy's strand: it posts one at a time.
+/// The capacity of a copy's job queue. The copy posts only one job at a time.
 const STRAND_JOBS_MAX: usize = 4;
 
 /// One database of a replica.
@@ -64,9 +64,9 @@ pub(crate) struct DatabaseCopy {
     inbox: Mutex<Inbox>,
     strand: Strand<Applier>,
     meter: Option<DatabaseMeter>,
-    /// The idle tick in which the copy was last used.
+    /// The value of the coarse clock `idle_ticks` when the copy was last used.
     used_at: AtomicU64,
-    /// Bytes and tables when the files were last closed, if they were ever open.
+    /// The size in bytes and the number of tables when the files were last closed, if they were ever open.
     measured: Mutex<Option<(u64, u64)>>,
 }
 
@@ -95,7 +95,7 @@ pub(crate) enum Command {
     Disconnected(u64),
     /// Apply a transaction. The permit is its share of the queue's bytes.
     Transaction(Transaction, Permit),
-    /// The source wants page hashes, on this connection.
+    /// The source requests page hashes, on the connection with this number.
     NeedHashes(u64, Permit),
     ImageBegin(Position, u32),
     Pages(Pages, Permit),
@@ -104,17 +104,17 @@ pub(crate) enum Command {
     Dropped,
     /// A parent cannot send the database now.
     NotYet,
-    /// Ask the source again on this connection, after an earlier failure.
+    /// Subscribe again after an earlier failure, if the connection with this number is still up.
     Retry(u64),
     /// Close the files if they are idle.
     Sleep,
-    /// Close the owner's connection until it is needed again.
+    /// Close the SQLite connection that writes the copy, until it is needed again.
     CloseConnection,
-    /// Open the files of a copy that sleeps.
+    /// Reopen the files of a copy that was closed as idle.
     Wake,
     /// Check the files, because a read found something wrong.
     Verify,
-    /// Copy the files elsewhere, if a recovered cell may lack something of them.
+    /// Back up the files, if a recovered cell may lack some of their writes.
     SetAside(Box<SetAsideJob>),
     Delete,
     /// Close the files, and report when they are closed.
@@ -123,7 +123,7 @@ pub(crate) enum Command {
     Released,
 }
 
-/// What the applier handles in one go.
+/// One unit of work for the applier.
 #[derive(Debug)]
 pub(crate) enum Work {
     /// These transactions arrived one after the other.
@@ -134,7 +134,7 @@ pub(crate) enum Work {
 #[derive(Debug, Default)]
 struct Inbox {
     commands: VecDeque<Command>,
-    /// Whether [`Command::Released`] waits. It goes before all other commands, and is taken even while they are held back.
+    /// Whether [`Command::Released`] is pending. It has priority, and is delivered even while other commands are held back.
     released: bool,
     /// Whether a job is posted or running.
     scheduled: bool,
@@ -145,8 +145,8 @@ struct Inbox {
 }
 
 impl DatabaseCopy {
-    /// Creates a copy, which opens its files and then follows the source if there is a connection. It first waits until the
-    /// `former` copies of the same database are closed. `is_new` says that the replica had a catalogue without it.
+    /// Creates a copy, which opens its files and then follows the source if there is a connection. It first waits until the `former`
+    /// copies of the same database are closed. `is_new` means that the replica's previous catalogue did not list the database.
     pub(crate) fn new(
         id: LocalId,
         resources: Arc<Resources>,
@@ -228,13 +228,13 @@ impl DatabaseCopy {
     /// Notes that the copy is in use.
     pub(crate) fn touch(&self) {
         let now = self.resources.idle_ticks.load(Ordering::Relaxed);
-        // The value seldom changes. Not writing it keeps the cache line valid on other cores.
+        // Write only on a change, which is rare, so that the cache line stays valid on other cores.
         if self.used_at.load(Ordering::Relaxed) != now {
             self.used_at.store(now, Ordering::Relaxed);
         }
     }
 
-    /// Returns the idle tick in which the copy was last used.
+    /// Returns the value of `idle_ticks` when the copy was last used.
     pub(crate) fn used_at(&self) -> u64 {
         self.used_at.load(Ordering::Relaxed)
     }
@@ -257,13 +257,13 @@ impl DatabaseCopy {
         closed && measured.is_none()
     }
 
-    /// Remembers what [`DatabaseCopy::measure`] gives while the files are closed.
+    /// Caches the result of [`DatabaseCopy::measure`], for use while the files are closed.
     pub(crate) fn remember_measures(&self) {
         let measured = self.measure();
         *self.measured.lock() = measured;
     }
 
-    /// The open database, woken if it sleeps. `None` if it cannot be read by then.
+    /// Returns the open database, and reopens an idle one. Returns `None` if it cannot be read by `until`.
     pub(crate) async fn awake(self: &Arc<Self>, until: Instant) -> Option<Arc<OpenCopy>> {
         let mut status = self.watch_status();
         loop {
@@ -294,7 +294,7 @@ impl DatabaseCopy {
         test(&self.status.borrow())
     }
 
-    /// The first state of a branch, if this copy is not known to have reached it: then it must not be read.
+    /// Returns a branch's initial position, if this copy is not known to have reached it and so must not be read.
     pub(crate) fn lacks_first_state(&self, catalogue: &Catalogue) -> Option<Position> {
         let first = catalogue.origin(self.id())?.first();
         let has_it = |status: &Status| status.position.is_some_and(|at| at.reached(&first));
@@ -346,7 +346,7 @@ impl DatabaseCopy {
         }
     }
 
-    /// Has the copy repaired if a read of these files has found a damaged page.
+    /// Starts a repair if a read of `database` has found a damaged page.
     pub(crate) fn report_damage(self: &Arc<Self>, database: &Database) {
         if database.damage().is_some() {
             self.send(Command::Verify);
@@ -367,7 +367,7 @@ impl DatabaseCopy {
         };
         self.status.send_if_modified(|status| {
             let counted = |status: &Status| status.position.map_or(0, |at| at.seq.0);
-            // The addition wraps too, so the sum falls if the copy's number does.
+            // `fetch_add` wraps too, so the total decreases if the copy's sequence number does.
             let more = counted(&next).wrapping_sub(counted(status));
             self.resources.commits.fetch_add(more, Ordering::Relaxed);
             let changed = *status != next;
@@ -376,7 +376,7 @@ impl DatabaseCopy {
         });
     }
 
-    /// Asks the source for this database by `ask`, and records when. With `gap`, an image must come before any transaction.
+    /// Calls `ask` to subscribe to this database, and restarts freshness tracking. With `gap`, an image must arrive first.
     pub(crate) fn ask_to_follow(&self, outbox: &Outbox, gap: bool, ask: impl FnOnce()) {
         let proof = self.stream.probes.proof();
         let status = self.status();
@@ -388,7 +388,7 @@ impl DatabaseCopy {
         self.inbox.lock().tracker.followed(outbox.number());
     }
 
-    /// Asks the source to send no more of this database.
+    /// Unsubscribes from this database at the source.
     pub(crate) fn unfollow(&self, outbox: &Outbox) {
         let mut inbox = self.inbox.lock();
         inbox.tracker.unfollowed();
@@ -414,7 +414,7 @@ impl DatabaseCopy {
         self.inbox.lock().interruptions
     }
 
-    /// Has reads forwarded until a source sends the database.
+    /// Records that the parent replica refuses the database. Reads are forwarded until a source sends it.
     pub(crate) fn refused(&self) {
         if self.inbox.lock().tracker.refused() {
             tracing::warn!(
@@ -424,8 +424,8 @@ impl DatabaseCopy {
         }
     }
 
-    /// Ends all proofs of freshness, here and at children. It must come before the stream stops delivering to the copy, because
-    /// the applier may take long to unfollow.
+    /// Invalidates the copy's freshness proofs, here and at children. Call it before the stream stops delivering to the copy, because
+    /// the applier may take long to unsubscribe.
     pub(crate) fn removed(&self) {
         let mut inbox = self.inbox.lock();
         inbox.tracker.removed();
@@ -444,7 +444,7 @@ impl DatabaseCopy {
         self.with_status(|status| inbox.tracker.freshness(status, proof))
     }
 
-    /// Lets reads have the database.
+    /// Makes the database available to reads. The result resolves after `empty`, when the last read has ended.
     pub(crate) fn fill(&self, database: Arc<Database>) -> Released {
         let (held, released) = mpsc::channel(1);
         *self.slot.write() = Some(Arc::new(OpenCopy {
@@ -454,7 +454,7 @@ impl DatabaseCopy {
         released
     }
 
-    /// Lets no further read have the database.
+    /// Makes the database unavailable to new reads.
     pub(crate) fn empty(&self) {
         let open = self.slot.write().take();
         drop(open); // perhaps the last holder: outside the lock
@@ -528,7 +528,7 @@ impl DatabaseCopy {
     }
 }
 
-/// Notices a panic of the applier.
+/// A guard that takes the copy out of service if the applier panics.
 struct PanicGuard<'a>(&'a DatabaseCopy);
 
 impl Drop for PanicGuard<'_> {

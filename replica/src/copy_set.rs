@@ -22,7 +22,7 @@ use crate::resources::Resources;
 pub(crate) struct CopySet {
     resources: Arc<Resources>,
     copies: RwLock<HashMap<LocalId, Arc<DatabaseCopy>>>,
-    /// The last user of each directory that has no copy. It is done when it is closed or gone.
+    /// The status of the last removed copy or file job in each directory. The directory is free once that is closed or dropped.
     leaving: Mutex<HashMap<LocalId, watch::Receiver<Status>>>,
 }
 
@@ -90,7 +90,7 @@ impl CopySet {
         let resources = Arc::clone(&self.resources);
         self.resources.runtime.spawn(async move {
             for mut user in former.into_iter().flatten() {
-                // Every read of a former copy has a deadline.
+                // This wait needs no timeout, because every read of a removed copy has a deadline.
                 drop(user.wait_for(|it| it.condition == Condition::Closed).await);
             }
             let directories = ids.map(|id| resources.directory_of(id));
@@ -102,7 +102,7 @@ impl CopySet {
         });
     }
 
-    /// Returns whether there was a copy.
+    /// Removes a copy from the set, and sends it its `last` command. Returns whether there was a copy.
     fn remove(&self, id: LocalId, last: Command) -> bool {
         let mut leaving = self.leaving.lock();
         let Some(copy) = self.get(id) else {
@@ -116,7 +116,7 @@ impl CopySet {
         true
     }
 
-    /// Forgets the users of directories that are done.
+    /// Removes the finished entries from `leaving`.
     pub(crate) fn tidy(&self) {
         self.leaving.lock().retain(|_, user| is_busy(user));
     }
@@ -141,7 +141,7 @@ mod tests {
     use crate::outbox::Outbox;
     use crate::sources::Sources;
 
-    /// No applier gets its turn.
+    /// A thread pool that queues jobs and never runs them, so that no applier makes progress.
     struct Busy(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
 
     impl Threads for Busy {
@@ -167,7 +167,7 @@ mod tests {
         }))
     }
 
-    /// Reads and children still hold a removed copy, but its transactions and *dropped* are discarded.
+    /// Reads and children may still hold a removed copy, but it no longer receives transactions or `Dropped` messages.
     #[tokio::test]
     async fn removed_copy_proves_nothing_while_its_applier_is_busy() {
         let data = TempDir::new().expect("a folder");

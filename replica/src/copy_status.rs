@@ -6,36 +6,36 @@ use tidemark_protocol::Position;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Status {
-    /// What readers see; `None` while nothing can be read.
+    /// The position that readers see, or `None` while nothing can be read.
     pub(crate) position: Option<Position>,
     pub(crate) condition: Condition,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Condition {
-    /// Its files are being opened, checked or replaced.
+    /// The copy's files are being opened, checked or replaced.
     Opening,
-    /// The source sends what is committed.
+    /// The source is streaming committed transactions.
     Following,
     /// Nothing arrives: there is no connection, or the source does not hold the database.
     Detached,
     /// The source sends an image. The copy is intact, but too old or of a history that has ended.
     Resyncing,
-    /// Its files are closed because it is idle. A read opens them again.
+    /// The copy's files are closed because it is idle. A read opens them again.
     Asleep {
-        /// Whether the source sends what is committed.
+        /// Whether the source is streaming committed transactions.
         following: bool,
     },
     /// The copy must not be read, for this reason.
     Damaged(Arc<str>),
     /// The database was deleted, or is no longer replicated.
     Dropped,
-    /// Its files stay closed: the node stops, or they are gone.
+    /// The copy is closed for good: the node is shutting down, or the copy was removed.
     Closed,
 }
 
 impl Status {
-    /// Whether readers get an answer.
+    /// Whether the copy can be read now.
     pub(crate) fn readable(&self) -> bool {
         match self.condition {
             Condition::Following | Condition::Detached | Condition::Resyncing => {
@@ -49,7 +49,7 @@ impl Status {
         }
     }
 
-    /// Whether its files are closed because it is idle.
+    /// Whether the copy's files are closed because it is idle.
     pub(crate) fn asleep(&self) -> bool {
         matches!(self.condition, Condition::Asleep { .. })
     }
@@ -63,7 +63,7 @@ impl Status {
         }
     }
 
-    /// Whether the next state is near: waiting here is likely shorter than a trip to the primary.
+    /// Whether the copy should advance soon, so that waiting is likely faster than forwarding to the leader.
     pub(crate) fn expects_progress(&self) -> bool {
         matches!(
             self.condition,

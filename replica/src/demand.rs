@@ -4,21 +4,22 @@
 //!
 //! 1. A read without a copy is forwarded, and counted ([`misses`]).
 //! 2. The replica asks the database's cell for its [`Listing`](tidemark_directory::Listing) ([`lookup`]).
-//! 3. If there were enough reads for its size, and there is room, the replica stores the listing ([`files`]) and follows the
+//! 3. If there were enough reads for its size, and there is disk space, the replica stores the listing ([`files`]) and follows the
 //!    database ([`placing`]). A [pin](pins) or a child needs neither.
 //! 4. The copy *serves* once it has reached the position in its listing. Until then its name is not known here.
 //! 5. A copy that is not read for a long time is *paused*: it keeps its files, is not followed and does not serve. Its next read
-//!    begins at step 1, so a name that has gone to another database is noticed. Above the budget, copies are removed ([`upkeep`]).
+//!    begins at step 1, so a name that has gone to another database is noticed. Above the budget, copies are evicted ([`upkeep`]).
 //!
 //! # What can go wrong
 //!
-//! - **A listing is late.** The source answers *dropped* for a local id that is deleted, moved or not allowed, before it proves
+//! - **A listing is stale.** The source sends `Dropped` for a local id that is deleted, moved or not allowed, before it proves
 //!   anything about freshness. The copy stops serving, and is looked up by its UUID. The applier asks the source again every second,
 //!   so a late answer to that does no lasting harm.
-//! - **The cell is another, or has lost data.** "Unknown" alone deletes nothing. The stream must say *dropped* too, and it accepts
-//!   only a source of this cluster that has the catalogue of the listings. After a recovery it first sets copies aside.
+//! - **The wrong cell answers, or it has lost data.** A lookup that finds nothing deletes nothing. The stream must report `Dropped`
+//!   too, and it accepts only a source of this cluster that has the catalogue of the listings. After a recovery it first sets copies
+//!   aside.
 //! - **The replica is killed, or `--copies` changes.** Files without a usable listing are *leftovers*. They are looked up once the
-//!   own cell is accepted, and become paused copies or are removed.
+//!   replica's own cell is accepted, and become paused copies or are removed.
 //!
 //! Lock order: `table`, then `misses` or the locks of the [`CopySet`](crate::copy_set::CopySet).
 
@@ -56,13 +57,13 @@ pub(crate) struct Demand {
     pub(crate) settings: Settings,
     table: RwLock<Table>,
     misses: Mutex<Misses>,
-    /// Whether the table has what is on disk. That is never so with `--copies all` and one cell.
+    /// Whether the table has been loaded from disk. That never happens with `--copies all` and one cell.
     is_loaded: AtomicBool,
     /// Notified when cells or settings become known, and when there is something to look up.
     pub(crate) work: Notify,
 }
 
-/// A copy that signed tokens use is looked up again after this time.
+/// The age after which a database's token restrictions are fetched again, when a signed token uses them.
 const RESTRICTIONS_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A copy that may be read.
@@ -70,7 +71,7 @@ pub(crate) struct Serving {
     pub(crate) copy: Arc<DatabaseCopy>,
     /// The catalogue, or as much of it as reads need.
     pub(crate) catalogue: Arc<Catalogue>,
-    /// For a copy on demand: `catalogue` has the recoveries up to this epoch.
+    /// For an on-demand copy, the epoch of its listing. `catalogue` records the recoveries only up to this epoch.
     pub(crate) listed_in: Option<Epoch>,
 }
 
@@ -79,7 +80,7 @@ impl Demand {
         self.is_loaded.load(Ordering::Acquire)
     }
 
-    /// Calls `look` with the entry of a copy that serves.
+    /// Calls `look` with the catalogue entry of this name or UUID, if its copy serves reads.
     pub(crate) fn find<R>(
         &self,
         name_or_id: &str,
@@ -90,7 +91,7 @@ impl Demand {
         Some(look(&held.listing.entry))
     }
 
-    /// Returns the copy with this UUID if it serves, and counts that as a read.
+    /// Returns the copy with this UUID if it serves reads, and updates its last-read time.
     pub(crate) fn read(&self, uuid: DatabaseId) -> Option<Serving> {
         let table = self.table.read();
         let held = table.of_uuid(uuid).filter(|held| held.serves())?;
@@ -112,8 +113,8 @@ impl Demand {
         Some(look(&self.table.read().of_uuid(uuid)?.listing.entry))
     }
 
-    /// Returns the restrictions of a copy, and has them fetched again if they are old. A source announces changes, but not to a
-    /// replica that is away at that moment.
+    /// Returns a database's token restrictions, and queues a refresh if they are old. A source announces changes, but a disconnected
+    /// replica misses them.
     pub(crate) fn restrictions(&self, uuid: DatabaseId) -> Option<Restrictions> {
         let table = self.table.read();
         let held = table.of_uuid(uuid)?;
@@ -129,14 +130,14 @@ impl Demand {
         Some(self.table.read().get(database)?.listing.entry.uuid)
     }
 
-    /// Returns the entries of the copies that are followed.
+    /// Returns the catalogue entries of the on-demand copies that are being replicated.
     pub(crate) fn followed(&self) -> Vec<CatalogueEntry> {
         let table = self.table.read();
         let followed = table.all().filter(|held| held.followed.is_some());
         followed.map(|held| held.listing.entry.clone()).collect()
     }
 
-    /// Returns the cell of the copy with this UUID, if it serves.
+    /// Returns the cell that owns the database with this UUID, if its copy serves reads.
     pub(crate) fn owner(&self, uuid: DatabaseId) -> Option<CellId> {
         let table = self.table.read();
         Some(
@@ -153,7 +154,7 @@ impl Demand {
         Some(self.table.read().get(id)?.listing.cell)
     }
 
-    /// Returns the newest of `known` and the states of a cell's catalogue that listings name.
+    /// Returns the newest position of a cell's catalogue, among `known` and those in that cell's listings.
     pub(crate) fn catalogue_position(
         &self,
         cell: CellId,
@@ -188,14 +189,14 @@ impl Demand {
         }
     }
 
-    /// Notes that an accepted source does not ship this local id.
+    /// Handles `Dropped` from an accepted source: the copy stops serving reads, and its listing is fetched again.
     pub(crate) fn dropped(&self, id: LocalId) {
         self.check(id, |held| {
             (held.is_doubted, held.was_dropped) = (true, true)
         });
     }
 
-    /// Has the listing of this local id fetched again.
+    /// Queues a refresh of the listing with this local id.
     pub(crate) fn refresh(&self, id: LocalId) {
         self.check(id, |_| ());
     }

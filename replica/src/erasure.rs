@@ -1,6 +1,7 @@
-//! Removes what a replica still has of erased databases, when an administrator asks.
+//! Removes a replica's remaining files of erased databases, at an administrator's request.
 //!
-//! A followed copy goes with its deletion. A paused one would go only at its next look-up, and one that was set aside never.
+//! A replicated copy is removed when its database is deleted. A paused one would stay until its next lookup, and one that was set
+//! aside for ever.
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ pub(crate) async fn remove_remains(
     Ok(remains)
 }
 
-/// Returns whether any of these databases still has a copy that is not set aside.
+/// Deletes the set-aside copies of these databases. Returns whether any of them still has a regular copy.
 fn remove_set_aside(data: &DiskPath, ids: &[LocalId]) -> io::Result<bool> {
     for folder in if_there(data.join(SET_ASIDE).list())?.unwrap_or_default() {
         for id in ids {

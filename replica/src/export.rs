@@ -13,7 +13,7 @@ use crate::copy::{DatabaseCopy, OpenCopy};
 use crate::demand::Serving;
 use crate::state::ReplicaState;
 
-/// Writes a database to `output`, as far as this replica has come.
+/// Exports this replica's current state of a database to `output`.
 pub(crate) async fn export(
     state: &ReplicaState,
     database: DatabaseId,
@@ -65,7 +65,7 @@ pub(crate) async fn export(
         | _) => Failure::new(FailureKind::Damaged, error.to_string()),
     };
     if matches!(exported, Err(ExportError::Unwanted)) {
-        // If the output has stopped the export instead, nobody reads this.
+        // `while_open` aborted the export. If `output` did instead, no client is left to read this error.
         let text =
             "this replica had to close its copy of the database during the export; try again";
         return Err(Failure::overloaded(text));
@@ -76,8 +76,8 @@ pub(crate) async fn export(
     })
 }
 
-/// Wraps `output` so that the export stops when these files are to be closed, because reads wait for that. It also keeps the copy
-/// awake.
+/// Wraps `output` so that the export aborts when the copy must close its files, because new reads wait for the close. It also keeps
+/// the copy from being closed as idle.
 fn while_open(copy: Arc<DatabaseCopy>, open: Arc<OpenCopy>, mut output: DumpOutput) -> DumpOutput {
     let is_current = move || copy.open().is_some_and(|now| Arc::ptr_eq(&now, &open));
     Box::new(move |piece| is_current() && output(piece))

@@ -1,4 +1,4 @@
-//! Freshness probes: how stale this replica's copies can be at most, and how late the stream is.
+//! Freshness probes: how stale this replica's copies can be at most, and how far the stream lags.
 //!
 //! Several times a second, and whenever a read needs it, the replica sends a probe over the stream
 //! ([`ReplicaMessage::Ask`](tidemark_replication::stream::ReplicaMessage::Ask)). The source confirms that it leads, sends
@@ -19,7 +19,7 @@
 //!
 //! After the connection is lost, the last proof stays valid and the bound grows with time.
 //!
-//! The shortest time that an answer takes is the round trip. Any longer time shows how late the stream is: see [`Forecast`].
+//! The shortest time that an answer takes is the round trip. Any longer time shows the stream's lag: see [`Forecast`].
 
 mod forecast;
 mod tracker;
@@ -39,7 +39,7 @@ use crate::outbox::Outbox;
 pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(100);
 /// The shortest time between two probes.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
-/// The most unanswered probes that are remembered.
+/// The most probes tracked while in flight.
 const UNANSWERED_MAX: usize = 64;
 /// With each answer the estimated round trip grows by one part in this many, so a longer route is noticed within about a minute.
 const TRIP_GROWTH: u32 = 512;
@@ -73,7 +73,7 @@ impl State {
     }
 }
 
-/// Everything that was committed before `at` was received on this connection.
+/// A freshness proof: everything that was committed before `at` was received on this connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Proof {
     connection: u64,
@@ -113,8 +113,8 @@ impl FreshnessProbes {
             return;
         }
         if state.unanswered.len() >= UNANSWERED_MAX {
-            // The source drops probes that it could not confirm. If this one is answered after all, the answer counts from the
-            // probe before it. The first one stays, because it shows how long there has been no answer.
+            // Drop the second-oldest probe, since the source ignores those that it cannot confirm. A late reply to it counts from the
+            // probe before it. The oldest stays, because it shows how long there has been no reply.
             state.unanswered.remove(1);
         }
         state.next += 1;
@@ -153,7 +153,7 @@ impl FreshnessProbes {
         async move { drop(self.answers().wait_for(|answered| *answered > sent).await) }
     }
 
-    /// Records an answer. Every message before it must already be in its inbox.
+    /// Records the reply to a probe. Every earlier message must already be in its database's inbox.
     pub(crate) fn answered(&self, stamp: u64) {
         let mut state = self.state.lock();
         let mut at = None;
@@ -185,7 +185,7 @@ impl FreshnessProbes {
         self.state.lock().proof
     }
 
-    /// Returns how long the last answer took.
+    /// Returns the latency of the last answered probe.
     pub(crate) fn latest(&self) -> Duration {
         self.state.lock().latest
     }
@@ -200,7 +200,7 @@ impl FreshnessProbes {
         let state = self.state.lock();
         let oldest = state.unanswered.front();
         let waiting = oldest.map_or(Duration::ZERO, |(_, at)| at.elapsed());
-        // Waiting for the parent's next probe is no delay of the stream.
+        // A parent holds a child's probe until its own next one. That time does not count as stream lag.
         let held = if state.is_child() {
             PROBE_EVERY
         } else {
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(probes.state.lock().unanswered.len(), UNANSWERED_MAX);
         let first = probes.state.lock().unanswered[0];
         assert_eq!(first.0, 1, "it says since when there was no answer");
-        // One that is not remembered counts as the one before it, which was put earlier.
+        // A reply to a probe that is no longer tracked counts from the tracked probe before it.
         probes.answered(max / 2);
         assert!(probes.proof().is_some_and(|proof| proof.at == first.1));
         let asked = Instant::now();

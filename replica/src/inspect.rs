@@ -6,7 +6,7 @@ use tidemark_host::DiskPath;
 use crate::cell_stream::CELLS;
 use crate::{demand, term_file};
 
-/// Looks at the directory of a replica that does not run.
+/// Checks the data directory of a stopped replica.
 pub fn inspect(directory: &DiskPath) -> Vec<Finding> {
     let mut findings = term_file::inspect(directory);
     for cell in directory.join(CELLS).list().unwrap_or_default() {

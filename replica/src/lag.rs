@@ -8,7 +8,7 @@
 //! - The first image of a database that is new, or that was current until then. An import or a restore causes that at all
 //!   replicas at once.
 //! - A copy on demand. Another replica may not have it at all.
-//! - Anything while there is no source. The cell may be down, and replicas are then all that serves.
+//! - Anything while there is no source. The cell may be down, and only replicas can then serve reads.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::state::ReplicaState;
 
 /// Fails if clients should go to another node.
 pub(crate) fn keeps_up(state: &ReplicaState) -> Result<(), Failure> {
-    // A link that breaks for a moment changes nothing.
+    // Without a source for this long, the cell may be down, so stay ready. A brief disconnect does not count.
     if state.own.disconnected_for() > SUCCESSOR_WAIT {
         return Ok(());
     }
@@ -34,7 +34,7 @@ pub(crate) fn keeps_up(state: &ReplicaState) -> Result<(), Failure> {
     if lag <= max {
         return Ok(());
     }
-    // The route needs no token, so the text names no database.
+    // `/ready` needs no token, so the message must not name a database.
     let message = format!(
         "this replica is {lag:.0?} behind, more than {max:?}: use another node until it has caught up"
     );

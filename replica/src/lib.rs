@@ -11,7 +11,7 @@
 //! | `freshness` | proves how stale a copy can be at most |
 //! | `lag` | decides whether the replica is too far behind to be ready |
 //! | `read` | waits for bookmarks, and forwards what only the primary can answer |
-//! | `audit` | reads all copies again from time to time |
+//! | `scrub` | reads all copies again from time to time |
 //!
 //! ```text
 //! confirmed <= published <= received <= committed        (per database)

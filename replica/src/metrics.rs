@@ -1,4 +1,4 @@
-//! What a replica counts. Names start with `tidemark_replica_`.
+//! A replica's metrics. Names start with `tidemark_replica_`.
 //!
 //! Labels are of bounded cardinality: reasons and outcomes are fixed words, and only the first
 //! few databases that are here get a gauge of their own.
@@ -80,7 +80,7 @@ impl Metrics {
         for (name, counter, help) in counters {
             registry.register(name, help, counter.clone());
         }
-        // These values of the labels are shown from the start, at zero, because a rate needs something to start from.
+        // Initialize these label values to zero, so that a rate over them includes the first event.
         let mut add = |name: &str,
                        family: &Family<Label, Counter>,
                        label: &'static str,
@@ -127,13 +127,13 @@ impl Metrics {
         self.forwards.get_or_create(&[("reason", reason)]).inc();
     }
 
-    /// The gauge of one more database, while there is room.
+    /// Returns a database's own gauge, or `None` if too many databases have one.
     pub(crate) fn meter(&self, database: LocalId) -> Option<DatabaseMeter> {
         self.metered.claim(database).map(DatabaseMeter)
     }
 }
 
-/// The gauge of one database, which goes with its last copy.
+/// The `applied_seq` gauge of one database. It is removed with the database's last copy.
 #[derive(Debug)]
 pub(crate) struct DatabaseMeter(MetricClaim<Gauge>);
 

@@ -1,4 +1,4 @@
-//! What the gateway asks of a replica.
+//! A replica's implementation of the traits that the gateway calls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ impl Lists for Replica {
         }) = self.state.serving(entry.uuid)
         {
             if copy.is_unmeasured() {
-                // One that cannot be opened counts as empty.
+                // Open the copy to measure it. If that fails, it is reported as empty.
                 copy.awake(Instant::now() + WAKE_WAIT).await;
             }
             if copy.lacks_first_state(&catalogue).is_some() {
@@ -132,7 +132,7 @@ impl Lists for Replica {
         };
         let name_of = |id| entry(id).map(|entry| entry.name.clone());
         let is_unfinished = |id| entry(id).is_some_and(CatalogueEntry::is_unfinished);
-        // A child may follow a database in its new cell while the catalogue here has yet to show the move.
+        // List a database only once: a child may follow it in its new cell before the local catalogue shows the move.
         let is_second = |id| {
             let first = followed.get(&id).and_then(|it| state.copy_by_uuid(it.uuid));
             first.is_some_and(|first| first.id() != id)
@@ -144,7 +144,7 @@ impl Lists for Replica {
             .filter(|copy| !is_unfinished(copy.id()) && !is_second(copy.id()))
             .filter(|copy| !(is_child && copy.freshness().is_refused))
             .map(|copy| {
-                // A read may have found damage that the applier has yet to hear of.
+                // A read may have found damage that the applier has not processed yet.
                 let found = copy
                     .peek()
                     .and_then(|open| open.database.damage().map(str::to_owned));
@@ -305,7 +305,7 @@ impl Replica {
     }
 }
 
-/// Calls `look` with the entry of a database that the catalogue lists, or whose copy on demand serves.
+/// Calls `look` with a database's entry, from the catalogue or else from an on-demand copy that serves reads.
 fn find<R>(
     state: &ReplicaState,
     name_or_id: &str,
@@ -327,7 +327,7 @@ fn listed<R>(
     catalogue.owned(catalogue.local(uuid)).map(look)
 }
 
-/// What the catalogue and the copies say of databases. Those that were never open here count as empty.
+/// Combines catalogue entries with the sizes of the local copies. A copy that was never opened counts as empty.
 async fn infos(
     state: &ReplicaState,
     entries: Vec<CatalogueEntry>,

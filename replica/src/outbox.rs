@@ -20,11 +20,11 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     number: u64,
-    /// Whether the source sends pages before the beginning of their image.
+    /// Whether the source may send an image's pages before `ImageBegin`.
     pub(crate) resumes: bool,
     /// Whether the source understands the list of children.
     pub(crate) takes_children: bool,
-    /// It is `None` for a version that does not introduce itself.
+    /// The source's identity, or `None` if its version sends no `Introduction`.
     pub(crate) source: Option<Welcome>,
     waiting: Mutex<Waiting>,
     filled: Notify,
@@ -32,7 +32,7 @@ pub(crate) struct Outbox {
     ended: CancellationToken,
 }
 
-/// What the source said about itself.
+/// The source's identity and settings, from the handshake and its `Welcome` message.
 #[derive(Debug)]
 pub(crate) struct Welcome {
     pub(crate) introduction: Introduction,
@@ -53,11 +53,11 @@ struct Waiting {
     confirmations: HashMap<LocalId, Position>,
     /// The first protocol error, for which the connection must end.
     complaint: Option<String>,
-    /// A database of which the source lacks the state here.
+    /// A database whose local state the source lacks.
     lacking: Option<LocalId>,
 }
 
-/// Hashes on their way, sent piece by piece.
+/// The page hashes of one database, which are sent in several messages.
 #[derive(Debug)]
 struct HashList {
     database: LocalId,
@@ -73,7 +73,7 @@ impl Outbox {
         }
     }
 
-    /// Which connection of this process it belongs to.
+    /// Returns the connection's number within this process.
     pub(crate) fn number(&self) -> u64 {
         self.number
     }
@@ -85,7 +85,7 @@ impl Outbox {
             .is_some_and(|source| source.introduction.parent.is_some())
     }
 
-    /// Queues a message in order with the others of its kind.
+    /// Queues a control message. Control messages are sent in order.
     pub(crate) fn control(&self, message: ReplicaMessage) {
         self.put(|waiting| {
             if let ReplicaMessage::Unfollow { database } | ReplicaMessage::Follow { database, .. } =
@@ -113,7 +113,7 @@ impl Outbox {
         self.put(|waiting| waiting.confirmations.insert(database, position));
     }
 
-    /// Queues the list of children, if it has changed and the source takes it.
+    /// Queues the list of children, if it has changed and the source supports that message.
     pub(crate) fn children(&self, children: Vec<ReplicaStatus>) {
         if self.takes_children && self.waiting.lock().children.0 != children {
             self.put(|waiting| waiting.children = (children, true));
@@ -130,7 +130,7 @@ impl Outbox {
         self.put(|waiting| waiting.ask = Some(stamp));
     }
 
-    /// The source broke the protocol: the connection must end.
+    /// Reports that the source broke the protocol, which closes the connection.
     pub(crate) fn protocol_error(&self, complaint: impl Into<String>) {
         self.waiting
             .lock()
@@ -139,7 +139,7 @@ impl Outbox {
         self.broken.cancel();
     }
 
-    /// The source lacks the state of this database here: the connection must end.
+    /// Reports that the source lacks this replica's state of a database, which closes the connection.
     pub(crate) fn lacks(&self, database: LocalId) {
         self.waiting.lock().lacking = Some(database);
         self.broken.cancel();
@@ -175,7 +175,7 @@ impl Outbox {
         self.filled.notified().await;
     }
 
-    /// Takes the next message to send: an echo first, then what the source waits for.
+    /// Takes the next message, by priority: echo, control messages, children, probe, hashes, confirmations.
     pub(crate) fn next(&self) -> Option<ReplicaMessage> {
         let mut waiting = self.waiting.lock();
         if let Some(stamp) = waiting.echo.take() {

@@ -3,8 +3,8 @@
 //! A replica also answers reads with a bound on staleness: it waits until its copy is proved to be that fresh. It waits only as long
 //! as that is expected to be faster than forwarding. [`decide`] decides both.
 //!
-//! SQLite may refuse a write before it knows that the statement writes. So a replica forwards what SQLite cannot compile while
-//! there is a primary to ask. It also forwards every refused request that has an id, which may be the retry of a write.
+//! SQLite may refuse a write before it finds that the statement writes. So a replica forwards what SQLite cannot compile while a
+//! leader is reachable. It also forwards every refused request that has an id, which may be the retry of a write.
 
 mod decision;
 
@@ -44,11 +44,11 @@ struct ReplicaCopy<'a> {
     /// The oldest state that the read accepts.
     wanted: Option<Position>,
     begun: Instant,
-    /// How much the copy could lack when it was last looked at.
+    /// The bound on the copy's staleness at the last check.
     staleness: Option<Duration>,
 }
 
-/// Answers a request, or says that the leader should.
+/// Answers a request, or returns that it must be forwarded to the leader.
 pub(crate) async fn execute(
     state: &ReplicaState,
     mut request: Execute,
@@ -104,7 +104,7 @@ impl LocalCopy for ReplicaCopy<'_> {
     }
 
     fn bad_bookmark(request: &Execute, bookmark: Bookmark, error: BookmarkError) -> Declined {
-        // It may be of a newer database with the same name, which this catalogue lacks.
+        // The bookmark may be of a newer database with the same name, which the local catalogue lacks.
         let is_foreign = matches!(error, BookmarkError::ForeignDatabase { .. });
         if is_foreign && request.on_miss == OnMiss::Forward {
             return Declined::Forward(Why::Bookmark);
@@ -192,7 +192,7 @@ impl LocalCopy for ReplicaCopy<'_> {
                     self.copy.send(Command::Verify);
                     return self.damaged(request, &error.message);
                 }
-                // Only the leader knows whether an earlier try took effect. So a possible retry is forwarded whatever `on_miss` says.
+                // Only the leader can check whether an earlier attempt took effect, so forward a possible retry regardless of `on_miss`.
                 let may_be_a_retry = request.call.request.is_some();
                 if may_be_a_retry || self.may_be_too_old_for(request, error.code) {
                     return Declined::Forward(Why::Sql);
@@ -231,7 +231,7 @@ impl LocalCopy for ReplicaCopy<'_> {
         // The recovery of a lost cell begins a new epoch, and may have lost the bookmark's state.
         if let Some(wanted) = self.wanted.filter(|wanted| wanted.epoch < position.epoch) {
             match self.listed_in {
-                // The bookmark was compared with these recoveries before the read.
+                // The listing covers all recoveries up to this epoch, and the bookmark was checked against them before the read.
                 Some(epoch) if epoch >= position.epoch => return Ok(()),
                 Some(_) => {
                     self.state.demand.refresh(self.copy.id());
@@ -301,7 +301,7 @@ impl ReplicaCopy<'_> {
         loop {
             let is_asleep = status.borrow_and_update().asleep();
             answers.borrow_and_update();
-            // The copy will be read in any case, and little time is left to open it after the wait.
+            // With `OnMiss::Stale` the copy is read in any case, so open it now: little time is left after the wait.
             if on_miss == OnMiss::Stale {
                 self.copy.touch();
                 if is_asleep {
@@ -341,7 +341,7 @@ impl ReplicaCopy<'_> {
             if now >= until {
                 break;
             }
-            // While nothing happens the forecast gets worse.
+            // Wake up periodically even without events, because the expected wait grows while nothing arrives.
             let look = until.min(now + RECHECK_EVERY);
             tokio::select! {
                 changed = status.changed() => if changed.is_err() { break },
@@ -359,7 +359,7 @@ impl ReplicaCopy<'_> {
         decision
     }
 
-    /// Forwards or fails a read that missed its contract.
+    /// Forwards or fails a read whose consistency requirements the local copy does not meet.
     fn refused(&self, request: &Execute, miss: Miss) -> Declined {
         let database = request.database;
         if miss == Miss::Gone {

@@ -1,4 +1,4 @@
-//! A replica: started, watched, stopped.
+//! Starts, supervises and shuts down a replica.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,7 +37,7 @@ use crate::upstream::UpstreamError;
 
 /// The time between two checks for idle databases.
 const IDLE_TICK: Duration = Duration::from_secs(1);
-/// Time that databases get for closing when the node stops.
+/// The timeout for closing the databases at shutdown.
 const STOP_WAIT: Duration = Duration::from_secs(10);
 
 /// A regional read replica. Implements [`tidemark_protocol::Node`].
@@ -195,17 +195,17 @@ impl Replica {
         })
     }
 
-    /// Returns what finds other cells and their databases.
+    /// Returns the directory, which locates other cells and their databases.
     pub fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.state.directory)
     }
 
-    /// Resolves with the cause when a part of the node has failed beyond repair. The process must then end.
+    /// Resolves with the cause when a part of the node has failed beyond repair. The process must then exit.
     pub async fn failed(&self) -> TaskFailure {
         self.state.resources.tasks.failed().await
     }
 
-    /// Runs a task whose end before [`Replica::stop`], by panic or not, is the node's failure.
+    /// Spawns a task that fails the node if it exits or panics before [`Replica::stop`].
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let (tasks, stop) = (self.state.resources.tasks.clone(), self.stop.clone());
         tasks.clone().spawn(name, async move {
@@ -245,7 +245,7 @@ async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
 }
 
 async fn close_connections(state: &ReplicaState, scan: Scan) {
-    // The slot's reference tells the applier that the files are still read.
+    // Hold each `OpenCopy` during the job, so that the applier treats its files as still in use.
     let copies = state.copies().into_iter();
     let (held, open): (Vec<_>, Vec<_>) = copies
         .filter_map(|copy| {

@@ -27,7 +27,7 @@ pub(crate) struct Resources {
     pub(crate) runtime: Handle,
     pub(crate) metrics: Metrics,
     pub(crate) children: Children,
-    /// The replicas that this one follows, the preferred one first.
+    /// The parent replicas that this node follows, the preferred one first.
     pub(crate) parents: Vec<Source>,
     /// The copies that needed an image, until [`crate::lag`] sees that they have caught up.
     pub(crate) catching_up: Mutex<BTreeSet<LocalId>>,

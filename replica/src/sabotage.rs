@@ -1,6 +1,6 @@
-//! A test can make this crate break these promises, to see that the checks notice.
+//! Deliberate bugs that a test can enable, to verify that the checks detect them.
 //!
-//! Each function returns `false` unless a test has turned its point on. Other builds have no points.
+//! Each function returns `false` unless a test has enabled its fail point. Other builds have no fail points.
 
 use fail::fail_point;
 

@@ -16,26 +16,26 @@ use crate::upstream::{Upstream, UpstreamError};
 /// A node that may lead, or a parent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Source {
-    /// Its base URL, as given.
+    /// The node's base URL, as given.
     pub(crate) url: String,
     pub(crate) upstream: Upstream,
     pub(crate) node: Option<NodeId>,
     pub(crate) is_parent: bool,
 }
 
-/// The leader, as another node names it.
+/// The leader's address, as reported by another node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Leader {
-    /// The base URL that the cell knows.
+    /// The leader's base URL within its cell.
     pub(crate) url: String,
-    /// Its id. Voters of earlier versions do not send it.
+    /// The leader's node id. Voters of earlier versions do not send it.
     pub(crate) node: Option<NodeId>,
 }
 
 /// The nodes to try, and the one to which requests are forwarded.
 #[derive(Debug)]
 pub(crate) struct Sources {
-    /// Those of the configuration, at least one.
+    /// The nodes from the configuration, at least one.
     configured: Vec<Source>,
     /// URLs that replace the cell's own addresses of some voters.
     via: HashMap<NodeId, String>,
@@ -44,17 +44,17 @@ pub(crate) struct Sources {
 
 #[derive(Debug)]
 struct State {
-    /// The one that is followed, or was tried last.
+    /// The node that is followed or was tried last. Requests are forwarded to it.
     source: Source,
-    /// The URL of the parent that is followed instead, and the leader that it names.
+    /// If a parent replica is followed instead of the leader: its URL, and the leader's id.
     parent: Option<(String, NodeId)>,
     /// The node that was followed and has gone silent.
     silent: Option<Source>,
-    /// Those that lead and are not followed, by URL, with the reason. They get no requests.
+    /// The leaders that this replica has rejected, by URL, with the reason. No requests are forwarded to them.
     refused: BTreeMap<String, String>,
     /// The voters in the source's first list. They are reached only as configured.
     first: Option<HashSet<NodeId>>,
-    /// The voters as the source names them.
+    /// The latest list of voters from the source.
     voters: Vec<(NodeId, String)>,
     /// All nodes to try, with those that joined later first.
     all: Vec<Source>,
@@ -161,7 +161,7 @@ impl Sources {
         self.state.lock().voters.clone()
     }
 
-    /// Records that this parent is followed. Requests go to its leader, once the list of voters says where that is.
+    /// Records that this parent is followed. Requests go to its leader, once the list of voters has that leader's URL.
     pub(crate) fn follow_parent(&self, parent: &Source, leader: NodeId) {
         let mut state = self.state.lock();
         state.silent = None;
@@ -171,7 +171,7 @@ impl Sources {
 
     fn forward_to_named(&self, state: &mut State) {
         let leader = state.parent.as_ref().map(|(_, leader)| *leader);
-        // A configured route is kept where it is known to lead there.
+        // Keep the current route if it is known to reach the leader.
         let is_alone = state.voters.len() == 1 && state.all == [state.source.clone()];
         if is_alone || state.source.node == leader {
             return;
@@ -193,7 +193,7 @@ impl Sources {
         Source::named(route, Some(node))
     }
 
-    /// Whether there is more than one to look at.
+    /// Whether there is more than one node to try.
     pub(crate) fn several(&self) -> bool {
         self.state.lock().all.len() > 1
     }
@@ -203,7 +203,7 @@ impl Sources {
         self.state.lock().source.clone()
     }
 
-    /// The leader that `by` named, unless that is `by` itself.
+    /// Returns the route to the leader that node `by` reported, unless that is `by` itself.
     pub(crate) fn route_to(&self, leader: &Leader, by: &Source) -> Option<Source> {
         let known = || {
             let state = self.state.lock();
@@ -231,7 +231,7 @@ impl Sources {
             state.next = at + 1;
             state.all[at].clone()
         };
-        // A silent node may accept this replica again, but requests would wait for it meanwhile.
+        // Try a silent or rejected node again, but forward no requests to it. At a silent node they would hang.
         let is_silent = state.silent.as_ref().is_some_and(|silent| silent.is(&next));
         if !is_silent && !state.refused.contains_key(&next.url) {
             state.source = next.clone();
@@ -248,7 +248,7 @@ impl Sources {
         state.source = source.clone();
     }
 
-    /// Notes that the node at this URL leads and is not followed. Returns whether the reason is new.
+    /// Records that this replica rejects the leader at this URL. Returns whether the reason is new.
     pub(crate) fn refuse(&self, url: &str, reason: String) -> bool {
         let mut state = self.state.lock();
         let before = state.refused.insert(url.to_owned(), reason.clone());
@@ -261,12 +261,12 @@ impl Sources {
         before != Some(reason)
     }
 
-    /// Notes that no node leads at this URL any more.
+    /// Clears the rejection of this URL, because no node leads there any more.
     pub(crate) fn forget_refusal(&self, url: &str) {
         self.state.lock().refused.remove(url);
     }
 
-    /// Lists the nodes that lead and are not followed.
+    /// Lists the leaders that this replica has rejected.
     pub(crate) fn refused(&self) -> Vec<RefusedSource> {
         let refused = self.state.lock().refused.clone().into_iter();
         refused
@@ -298,7 +298,7 @@ mod tests {
         sources.set_voters(voters.collect());
     }
 
-    /// The next one after `named` was named by the one before.
+    /// Returns the next URL to try, after the previous node has reported `named` as the leader.
     fn next(sources: &Sources, named: Option<(&str, Option<u64>)>) -> String {
         let named = named.and_then(|(url, node)| {
             let leader = Leader {
@@ -340,19 +340,19 @@ mod tests {
         assert_eq!(order, expected);
     }
 
-    /// At stake: an address that the operator replaced may lead nowhere, or past what guards the way.
+    /// An address that the operator replaced with `via` may be unreachable, or bypass a protecting tunnel or proxy.
     #[test]
     fn leader_that_a_voter_names_is_reached_by_its_route() {
         let sources = sources(&["http://a"], &[(5, "http://tunnel")]);
         assert_eq!(next(&sources, Some(("http://e", Some(5)))), "http://tunnel");
         assert_eq!(next(&sources, Some(("http://e", Some(4)))), "http://e");
-        // A voter of an earlier version does not say which node it is, but a source did.
+        // A voter of an earlier version omits the leader's id, so it is looked up in the source's list of voters.
         assert_eq!(next(&sources, Some(("http://f", None))), "http://f");
         announce(&sources, &[(5, "http://f")]);
         assert_eq!(next(&sources, Some(("http://f", None))), "http://tunnel");
     }
 
-    /// At stake: requests wait for a node that hangs, whichever of its addresses is tried.
+    /// Requests must not be forwarded to a hung node, at any of its addresses.
     #[test]
     fn silent_leader_is_tried_but_gets_no_requests() {
         let sources = sources(&["http://a", "http://b"], &[]);

@@ -41,7 +41,7 @@ pub(crate) struct ReplicaState {
     others: Mutex<BTreeMap<CellId, Arc<CellStream>>>,
     pub(crate) copy_set: CopySet,
     pub(crate) demand: Demand,
-    /// The database that lists all others of the own cell, if this replica holds it.
+    /// The local copy of the catalogue of this replica's own cell, if it holds one.
     pub(crate) catalogue_copy: Option<Arc<DatabaseCopy>>,
     catalogue: RwLock<Option<Arc<Catalogue>>>,
     /// The position at which `catalogue` was read. It changes after `catalogue` does.
@@ -140,7 +140,7 @@ impl ReplicaState {
             .or_else(|| self.copy(self.demand.entry(uuid, |entry| entry.id)?))
     }
 
-    /// Returns the key of bookmarks, and the region of the own cell's first leader.
+    /// Returns the key that signs bookmarks, and the region of the first leader of this replica's own cell.
     pub(crate) fn key_and_region(&self) -> Option<(BookmarkKey, Region)> {
         if let Some(catalogue) = self.catalogue() {
             return Some((
@@ -160,7 +160,7 @@ impl ReplicaState {
         })
     }
 
-    /// Whether the stream from this cell refuses its leader.
+    /// Whether this replica has rejected the leader of this cell.
     pub(crate) fn refuses(&self, cell: CellId) -> bool {
         let own = (cell == self.cell_of(&self.own)).then(|| Arc::clone(&self.own));
         let stream = own.or_else(|| self.others.lock().get(&cell).cloned());
@@ -188,7 +188,7 @@ impl ReplicaState {
         }
         let voters = voters_of(&*self.directory.cells()?, cell)?;
         let sources = Sources::of_voters(voters, &self.config.via).map_err(io::Error::other);
-        // This reads three small files, once for each cell.
+        // Blocking I/O, but only three small files, once for each cell.
         let open = |sources| CellStream::open(&self.config.directory, Some(cell), false, sources);
         let stream = sources.and_then(open);
         let stream = stream
@@ -201,7 +201,7 @@ impl ReplicaState {
         Some(others.entry(cell).or_insert(stream).begin_use())
     }
 
-    /// Takes the newest list of cells.
+    /// Updates the directory and the streams with the newest list of cells.
     pub(crate) fn set_cells(&self, cells: Option<&Arc<Cells>>) {
         let Some(cells) = cells.filter(|_| self.directory.cells().as_ref() != cells) else {
             return;
@@ -214,12 +214,12 @@ impl ReplicaState {
         }
     }
 
-    /// The own cell's catalogue as of the newest state read from its copy.
+    /// Returns the in-memory catalogue of this replica's own cell, as last read from the local copy.
     pub(crate) fn catalogue(&self) -> Option<Arc<Catalogue>> {
         self.catalogue.read().clone()
     }
 
-    /// The newest state of a cell's catalogue that this node knows it had.
+    /// Returns the newest known position of the catalogue of a stream's cell.
     pub(crate) fn catalogue_position(&self, stream: &CellStream) -> Option<Position> {
         let copy = self
             .catalogue_copy
@@ -245,14 +245,14 @@ impl ReplicaState {
             .or_else(|| Some(self.own.cluster_file.get()?.0))
     }
 
-    /// The database of which a source lacked the state here, and that state.
+    /// Returns the database whose local state a source lacked, with its local position.
     pub(crate) fn disputed(&self, stream: &CellStream) -> Option<(LocalId, Position)> {
         let database = stream.disputed()?;
         let position = self.copy(database)?.with_status(|status| status.position);
         Some((database, position?))
     }
 
-    /// The sources that are refused, of the cells of which none is followed.
+    /// Returns the rejected sources of all cells that have no connected stream.
     pub(crate) fn refused(&self) -> Vec<RefusedSource> {
         let mut refused = self.own.refused();
         refused.extend(
@@ -264,7 +264,7 @@ impl ReplicaState {
         refused
     }
 
-    /// Whether a database may lie on this replica.
+    /// Whether this replica is allowed to hold a copy of the database.
     pub(crate) fn may_hold(&self, entry: &CatalogueEntry) -> bool {
         let (regions, region) = (&self.config.regions, &self.config.region);
         entry.replicated
@@ -272,7 +272,7 @@ impl ReplicaState {
             && regions.allow(entry.jurisdiction.as_deref(), region)
     }
 
-    /// Adopts a newer catalogue, and holds exactly those databases of the own cell that it lists and that may lie here. Returns
+    /// Applies a newer catalogue, and adds or removes copies to match the databases that it lists and that are allowed here. Returns
     /// false if the caller must read the whole catalogue.
     pub(crate) fn adopt(&self, reading: CatalogueReading) -> bool {
         let restricted = self
@@ -329,7 +329,7 @@ impl ReplicaState {
         }
     }
 
-    /// Tells the copies of a stream of its new connection.
+    /// Notifies the copies of a stream of its new connection.
     pub(crate) fn connected(&self, stream: &CellStream, outbox: &Arc<Outbox>, region: Region) {
         stream.note_connected(region);
         let mut current = stream.outbox();
@@ -344,7 +344,7 @@ impl ReplicaState {
         }
     }
 
-    /// Tells the copies of a stream that its connection has ended.
+    /// Notifies the copies of a stream that its connection has ended.
     pub(crate) fn disconnected(&self, stream: &CellStream, outbox: &Outbox) {
         let mut current = stream.outbox();
         *current = None;
@@ -354,7 +354,7 @@ impl ReplicaState {
         }
     }
 
-    /// Runs a job that blocks on a SQL thread. Returns `None` if it panicked.
+    /// Runs a blocking job on a SQL thread. Returns `None` if it panicked.
     pub(crate) async fn on_thread<R: Send + 'static>(
         &self,
         job: impl FnOnce() -> R + Send + 'static,
@@ -362,7 +362,7 @@ impl ReplicaState {
         on_thread(&*self.resources.threads, job).await
     }
 
-    /// Like [`ReplicaState::on_thread`], for work on files. A panic is an error of it.
+    /// Like [`ReplicaState::on_thread`], for work on files. A panic becomes an I/O error.
     pub(crate) async fn on_disk_thread<R: Send + 'static>(
         &self,
         job: impl FnOnce() -> io::Result<R> + Send + 'static,

@@ -1,7 +1,7 @@
 //! Keeps the connection to the source, and reconnects whenever it ends.
 //!
-//! 1. The client tries several [`Sources`](crate::sources::Sources) until one accepts it ([`search`], [`handshake`]). It leaves a source
-//!    of another cluster or an older term, and one that lacks what this replica has ([`mod@check_source`]).
+//! 1. The client tries several [`Sources`](crate::sources::Sources) until one accepts it ([`search`], [`handshake`]). It rejects a
+//!    source of another cluster or an older term, and one that lacks what this replica has ([`mod@check_source`]).
 //! 2. After a restore it [sets copies aside](after_restore). It makes a newer term durable. Then every copy sends its position.
 //! 3. It decodes each message, checks its term, and puts it into the inbox of its copy. The bytes in all inboxes are bounded. At the
 //!    bound the client stops reading, and TCP holds the source back.
@@ -62,7 +62,7 @@ use crate::sabotage;
 use crate::sources::Source;
 use crate::state::ReplicaState;
 
-/// Heartbeats that may fail to come before the connection is given up.
+/// The number of missed heartbeats after which the connection times out.
 const HEARTBEATS_MISSED_MAX: u32 = 3;
 
 /// After reading this many bytes the task yields. With a source that is far ahead it would otherwise keep its thread.
@@ -81,16 +81,16 @@ enum Ended {
     Lost(ConnectionError),
     /// The source had gone quiet, and another node has accepted this replica.
     Succeeded(Box<OpenStream>),
-    /// A parent has accepted this replica, which prefers it to its source.
+    /// A parent that is preferred over the current source has accepted this replica.
     Returned(Box<OpenStream>),
 }
 
-/// How long nothing may come from the source.
+/// The timeouts for receiving nothing from the source.
 #[derive(Clone, Copy)]
 struct Silence {
     /// After this time the client also tries other nodes.
     suspect_after: Duration,
-    /// After this time it gives the connection up.
+    /// After this time the client closes the connection.
     max: Duration,
 }
 
@@ -131,7 +131,7 @@ impl StreamClient {
         }
     }
 
-    /// Follows the cell whenever its stream is wanted.
+    /// Replicates from the cell whenever its stream is needed, until `stop`.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let stream = Arc::clone(&self.stream);
         while stop
@@ -172,7 +172,7 @@ impl StreamClient {
         }
     }
 
-    /// One connection, from the welcome to its end.
+    /// Runs one connection, from the source's `Welcome` until it ends.
     async fn connection(&mut self, opened: OpenStream, backoff: &mut Backoff) -> Ended {
         let OpenStream {
             source,
@@ -248,7 +248,7 @@ impl StreamClient {
         }
     }
 
-    /// Makes durable what must be durable before anything of this source is applied.
+    /// Before anything from this source is applied: sets copies aside after a restore, and persists the epoch and the term.
     async fn accept(
         &self,
         source: &Source,
@@ -270,7 +270,7 @@ impl StreamClient {
             && !self.stream.holds_catalogue
             && self.stream.cluster_file.get() != first
         {
-            // No catalogue here says which cluster and epoch the copies are of.
+            // Save the cluster and epoch in the cluster file, because this stream has no local catalogue that records them.
             let stream = Arc::clone(&self.stream);
             let saved = self
                 .state
@@ -301,7 +301,7 @@ impl StreamClient {
 
     /// Sends freshness probes at a fixed interval.
     async fn ask(&self, source: &Source) -> Infallible {
-        // A child's probe waits for its parent's next one. With another interval, some wait little, and show the round trip.
+        // A child's probe waits for its parent's next one. With a different interval, some barely wait, and measure the round trip.
         let every = if source.is_parent {
             PROBE_EVERY * 11 / 10
         } else {
@@ -322,7 +322,7 @@ impl StreamClient {
     ) -> ConnectionError {
         let mut yielded_at = 0;
         loop {
-            // The time that a full queue takes does not count as silence, nor does a large message.
+            // Time spent waiting for queue space or receiving a large message does not count towards the timeout.
             let message = silence.wait(&read, &quiet, receive(&mut stream)).await;
             let received = match message {
                 Ok(message) => self.dispatch(message, &mut decoder, outbox, backoff).await,
@@ -416,7 +416,7 @@ impl StreamClient {
         }
     }
 
-    /// Waits for a permit to resynchronise. The source sends nothing of this database meanwhile, so no message is overtaken.
+    /// Delivers `NeedHashes` once a resync permit is free. The source pauses this database meanwhile, so messages stay in order.
     fn need_hashes(&self, database: LocalId, outbox: &Arc<Outbox>) {
         let Some(copy) = self.copy(database) else {
             return;
@@ -441,14 +441,14 @@ impl StreamClient {
         });
     }
 
-    /// Waits until so many bytes may queue.
+    /// Reserves `bytes` in the pool for received messages, and waits while it is full.
     async fn reserve(&self, bytes: usize) -> Permit {
         let memory = &self.state.environment.budget.received_bytes;
         memory.reserve(bytes).await
     }
 }
 
-/// Tells the copies when the connection is over, however it ends.
+/// A guard that notifies the copies when the connection ends, for whatever reason.
 struct DisconnectGuard<'a> {
     state: &'a ReplicaState,
     stream: &'a CellStream,

@@ -38,7 +38,7 @@ impl TermFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
             Err(error) => return Err(error),
         };
-        // Older versions wrote no copy.
+        // Older versions wrote no `term.copy`.
         let copy = directory.join(COPY).read_to_string().ok();
         let copy = copy.and_then(|text| text.trim_end().parse().ok());
         let newest = copy.map_or(newest, |copy| newest.min(copy));
@@ -70,7 +70,7 @@ impl TermFile {
     }
 }
 
-/// Looks at the file in the directory of a replica that does not run.
+/// Checks the term file of a stopped replica.
 pub(crate) fn inspect(directory: &DiskPath) -> Vec<tidemark_engine::Finding> {
     let path = directory.join(FILE);
     match TermFile::open(directory.to_owned()) {

@@ -7,7 +7,7 @@ use tokio_tungstenite::tungstenite::http::Uri;
 /// The node that a replica follows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Upstream {
-    /// Where it is.
+    /// The node's network address.
     pub address: Address,
     /// URL of the stream: `ws://…/tidemark/v1/stream`.
     pub stream_url: String,
@@ -17,9 +17,9 @@ pub struct Upstream {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not a base URL: {reason}")]
 pub struct UpstreamError {
-    /// What was given.
+    /// The rejected text.
     pub text: String,
-    /// What is wrong with it.
+    /// Why the text is not a valid base URL.
     pub reason: String,
 }
 

@@ -73,7 +73,7 @@ impl Copies for Replica {
             return None;
         }
         let open = copy.awake(Instant::now() + WAKE_WAIT).await?;
-        // The last user may have found a damaged page.
+        // An earlier read may have found a damaged page. If so, start the repair.
         copy.report_damage(&open.database);
         let is_whole = open.database.damage().is_none()
             && copy.lacks_first_state(&serving.catalogue).is_none();

@@ -1,4 +1,4 @@
-//! A replica that is broken on purpose, in a process of its own: the judge finds what it shows.
+//! Enables deliberate bugs in a replica, in a separate test process, and checks that their effects are detected.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -22,7 +22,7 @@ mod source;
 #[path = "it/world.rs"]
 mod world;
 
-/// With the check in place: `source_of_an_older_term_is_refused_even_after_a_restart`.
+/// The counterpart without the bug is `source_of_an_older_term_is_refused_even_after_a_restart`.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_takes_an_old_term_is_found() {
     let mut world = World::new().await;
@@ -59,7 +59,7 @@ async fn replica_that_takes_an_old_term_is_found() {
     assert_eq!(check_values(&history, &[]).len(), 1);
 }
 
-/// With the check in place: `child_leaves_a_parent_whose_probes_are_not_answered_and_returns`.
+/// The counterpart without the bug is `child_leaves_a_parent_whose_probes_are_not_answered_and_returns`.
 #[tokio::test(flavor = "multi_thread")]
 async fn parent_that_answers_probes_itself_lets_its_child_miss_a_write() {
     let family = Family::new().await;
@@ -71,7 +71,7 @@ async fn parent_that_answers_probes_itself_lets_its_child_miss_a_write() {
     family.proves(0).await;
 }
 
-/// With the checks in place: `child_that_is_ahead_waits_for_its_parent_and_gets_no_image`, and the test after it.
+/// The counterparts without the bug are `child_that_is_ahead_waits_for_its_parent_and_gets_no_image`, and the test after it.
 #[tokio::test(flavor = "multi_thread")]
 async fn child_that_takes_an_older_image_loses_a_row() {
     fail::cfg("sabotage::older_image", "return").unwrap();

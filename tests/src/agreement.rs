@@ -7,11 +7,10 @@ use tidemark_protocol::{DatabaseId, Position};
 use crate::node::Node;
 use crate::wait;
 
-/// What the catalogue is called where a database is asked for by name.
+/// The catalogue's name in API paths.
 const CATALOGUE: &str = "catalogue";
 
-/// Waits until every node has every database of the first at the first one's position; returns the
-/// positions by UUID.
+/// Waits until all nodes have the same databases at the same positions. Returns the positions by UUID.
 pub(crate) async fn settled(nodes: &[&Node], deadline: Duration) -> Vec<(String, Position)> {
     let what = "all nodes have the same positions";
     wait::every(wait::STATUS_INTERVAL, what, deadline, async || {
@@ -32,15 +31,15 @@ pub(crate) async fn settled(nodes: &[&Node], deadline: Duration) -> Vec<(String,
     .await
 }
 
-/// Waits until all nodes agree, then has each recompute the checksums of all databases from their
-/// pages. Panics if any is not what its position says.
+/// Waits until all nodes agree, then has each recompute the checksums of all databases from their pages. Panics if any differs from
+/// the checksum in its position.
 pub(crate) async fn verified(nodes: &[&Node], deadline: Duration) {
     let catalogue = DatabaseId::CATALOGUE.to_string();
     for (uuid, position) in settled(nodes, deadline).await {
         for node in nodes {
             let database = if uuid == catalogue { CATALOGUE } else { &uuid };
             let found = node.api().verify(database).await;
-            // A leader writes its catalogue by itself, for example when the home has heard of a new database.
+            // The catalogue may advance in the background, for example when the home cell acknowledges a new database.
             let has_gone_on = uuid == catalogue && found.position.seq > position.seq;
             if !has_gone_on {
                 assert_eq!(found.position, position, "{uuid} on {}", node.name());

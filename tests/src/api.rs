@@ -11,21 +11,21 @@ use tidemark_protocol::node::{NodeStatus, Verification};
 
 use crate::description::Description;
 
-/// The account in the paths. One is as good as another.
+/// The account in the paths. Any name works.
 const ACCOUNT: &str = "test";
-/// Longest wait for an answer. Longer than any deadline that a test asks a node for.
+/// The response timeout, longer than any request deadline in the tests.
 const ANSWER_WAIT: Duration = Duration::from_secs(150);
 
-/// A node's HTTP face.
+/// A client of one node's HTTP API.
 #[derive(Clone, Debug)]
 pub struct Api {
     base: String,
     http: reqwest::Client,
-    /// Whether an answer must be one that the description of the API has.
+    /// Whether responses are validated against the OpenAPI description.
     described: bool,
 }
 
-/// An answer, whatever it is.
+/// An HTTP response with any status.
 #[derive(Clone, Debug)]
 pub struct Reply {
     /// The HTTP status.
@@ -47,7 +47,7 @@ pub struct Query {
     headers: Vec<(String, String)>,
 }
 
-/// One figure of metrics that were read already, see [`Api::metric`].
+/// Extracts one sample's value from a metrics page. See [`Api::metric`].
 pub fn figure(metrics: &str, name: &str) -> anyhow::Result<Option<f64>> {
     let mut lines = metrics.lines();
     let figure = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -55,8 +55,7 @@ pub fn figure(metrics: &str, name: &str) -> anyhow::Result<Option<f64>> {
 }
 
 impl Api {
-    /// The face of a node of this build at this base URL: an answer that is not as the description of the API
-    /// has it is a panic.
+    /// A client for a node of this build. It panics on a response that violates the OpenAPI description.
     pub(crate) fn of_node(base: &str) -> Self {
         Self {
             described: true,
@@ -73,12 +72,12 @@ impl Api {
         }
     }
 
-    /// The face at this base URL.
+    /// A client for this base URL that does not validate responses.
     pub fn new(base: &str) -> Self {
         Self::trusting(base, &Trust::system())
     }
 
-    /// Stops comparing answers with the description of the API.
+    /// Stops validating responses against the OpenAPI description.
     #[must_use]
     pub fn undescribed(mut self) -> Self {
         self.described = false;
@@ -104,7 +103,7 @@ impl Api {
         format!("/client/v4/accounts/{ACCOUNT}/d1/database{slash}{rest}")
     }
 
-    /// Sends anything.
+    /// Sends an arbitrary request.
     pub async fn send(
         &self,
         method: Method,
@@ -121,7 +120,7 @@ impl Api {
         }
         let mut response = request.send().await?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        // Of a stream without an end, only the first piece is read.
+        // Read only the first chunk of an endless stream.
         let text = if headers.contains_key("x-accel-buffering") && !path.contains("until=") {
             String::from_utf8_lossy(&response.chunk().await?.unwrap_or_default()).into_owned()
         } else {
@@ -140,7 +139,7 @@ impl Api {
         self.send(Method::GET, path, &[], "").await
     }
 
-    /// Creates a database; returns its UUID. Panics if it cannot be.
+    /// Creates a database; returns its UUID. Panics on failure.
     pub async fn create(&self, name: &str) -> String {
         let body = json!({ "name": name }).to_string();
         let headers = [("content-type", "application/json")];
@@ -171,18 +170,18 @@ impl Api {
         }
     }
 
-    /// The node's account of itself.
+    /// Fetches the node's status.
     pub async fn status(&self) -> anyhow::Result<NodeStatus> {
         let reply = self.get("/tidemark/v1/status").await?;
         Ok(serde_json::from_value(reply.json["result"].clone())?)
     }
 
-    /// One figure of its metrics, by the sample's name without labels; `None` while it is not among them.
+    /// Fetches one metric's value, by the sample's name without labels. `None` if the node does not report it.
     pub async fn metric(&self, name: &str) -> anyhow::Result<Option<f64>> {
         figure(&self.get("/metrics").await?.text, name)
     }
 
-    /// Recomputes a database's checksum. Panics if it cannot be.
+    /// Recomputes a database's checksum. Panics if the request fails.
     pub async fn verify(&self, database: &str) -> Verification {
         let path = format!("/tidemark/v1/databases/{database}/verify");
         let reply = self
@@ -202,13 +201,13 @@ impl Query {
         self
     }
 
-    /// Asks for a read not before this bookmark, or by a session's first-... word.
+    /// Sets the bookmark header: a bookmark, `first-primary` or `first-unconstrained`.
     #[must_use]
     pub fn bookmark(self, bookmark: &str) -> Self {
         self.header("x-d1-bookmark", bookmark)
     }
 
-    /// Sends it.
+    /// Sends the query.
     pub async fn send(self) -> reqwest::Result<Reply> {
         let Self {
             api,
@@ -225,7 +224,7 @@ impl Query {
         api.send(Method::POST, &path, &sent, body.to_string()).await
     }
 
-    /// Sends it. Panics if it fails.
+    /// Sends the query, and panics if it fails.
     pub async fn ok(self) -> Reply {
         let body = self.body.to_string();
         let reply = self.send().await.expect("the node answers");

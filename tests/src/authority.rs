@@ -12,7 +12,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// A new one, whose files lie in this directory, and a certificate of it.
+    /// Creates a certificate authority with its files in `directory`, and issues a certificate.
     pub fn found(directory: &Path) -> Self {
         let authority = Self {
             directory: directory.to_owned(),
@@ -38,7 +38,7 @@ impl Authority {
             .collect()
     }
 
-    /// File of the authorities that are believed.
+    /// The file of trusted root certificates.
     pub fn roots(&self) -> PathBuf {
         self.directory.join("authorities.pem")
     }
@@ -48,12 +48,12 @@ impl Authority {
         self.directory.join("certificate.pem")
     }
 
-    /// File of its key.
+    /// The file of the certificate's private key.
     pub fn key(&self) -> PathBuf {
         self.directory.join("key.pem")
     }
 
-    /// Puts a new certificate and key in the place of the former.
+    /// Replaces the certificate and key with new ones.
     pub fn renew(&self) {
         let names = ["127.0.0.1".to_owned(), "localhost".to_owned()];
         let params = CertificateParams::new(names).expect("names of this machine");
@@ -63,19 +63,19 @@ impl Authority {
         std::fs::write(self.key(), key.serialize_pem()).expect("write the key");
     }
 
-    /// Another authority takes over: from now on both are believed, and new certificates are the new one's.
+    /// Switches to a new authority, which signs all later certificates. Both the old and the new one are trusted.
     pub fn hand_over(&mut self) {
         let former = std::mem::replace(&mut self.issuer, issuer());
         let both = former.pem() + &self.issuer.pem();
         self.trust(&both);
     }
 
-    /// From now on the present one alone is believed.
+    /// Stops trusting the previous authority.
     pub fn forget_former(&self) {
         self.trust(&self.issuer.pem());
     }
 
-    /// Replaces the file in one step: a client that starts meanwhile reads it only once.
+    /// Replaces the trusted roots atomically, because a client that starts meanwhile reads the file only once.
     fn trust(&self, authorities: &str) {
         let next = self.roots().with_extension("new");
         std::fs::write(&next, authorities).expect("write the authorities");
@@ -86,7 +86,7 @@ impl Authority {
 fn issuer() -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // Two of the same name would be tried for each other's certificates.
+    // Use a unique name: authorities with the same name would be tried for each other's certificates.
     let name = format!("authority {:x}", fastrand::u64(..));
     params.distinguished_name.push(DnType::CommonName, name);
     let key = KeyPair::generate().expect("a key");

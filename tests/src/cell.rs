@@ -17,17 +17,17 @@ use crate::links::Links;
 use crate::node::Node;
 use crate::{agreement, wait};
 
-/// How long a look at one node may take.
+/// The timeout of a status request to one node.
 const LOOK_WAIT: Duration = Duration::from_secs(1);
 
-/// How many of each, and what is between them.
+/// The numbers of voters and replicas, and how they are connected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Layout {
     /// Voters: 1, 3 or 5.
     pub voters: usize,
     /// Replicas.
     pub replicas: usize,
-    /// Whether voters reach each other through relays that can be cut, and replicas them.
+    /// Whether voters and replicas reach the voters through relays (TCP proxies) that a test can cut.
     pub relays: bool,
 }
 
@@ -50,13 +50,13 @@ pub struct Cell {
     pub replicas: Vec<Node>,
     /// The links between voters, if the [`Layout`] has relays.
     pub links: Links,
-    /// Places of voters that are no members any more. Their processes are gone.
+    /// The indexes of removed voters. Their processes have ended.
     gone: BTreeSet<usize>,
-    /// A relay before each voter, if the cell was started [with them](Cell::behind_fronts): replicas reach it by
-    /// that, and so does what other voters hand on to it. Clients of the test reach it directly.
+    /// A relay in front of each voter, if the cell was started [with them](Cell::behind_fronts). Replicas and forwarded requests go
+    /// through it. Test clients connect directly.
     pub fronts: Vec<Relay>,
     program: PathBuf,
-    // Last: the directories go when the processes have.
+    // Declared last, so that the directory is removed after the processes are killed.
     directory: TempDir,
 }
 
@@ -66,12 +66,12 @@ impl Cell {
         Self::of(program, Layout::default()).await
     }
 
-    /// Starts what `layout` says, and waits until all are ready.
+    /// Starts the nodes of `layout`, and waits until all are ready.
     pub async fn of(program: &str, layout: Layout) -> Self {
         Self::with_flags(program, layout, &[]).await
     }
 
-    /// Starts what `layout` says, with these words on every node's command line.
+    /// Starts the nodes of `layout`, with these flags on each command line.
     pub async fn with_flags(program: &str, layout: Layout, words: &[&str]) -> Self {
         Self::begin(program, layout, false, None, words).await
     }
@@ -81,7 +81,7 @@ impl Cell {
         Self::begin(program, layout, false, Some(authority), &[]).await
     }
 
-    /// Like [`Cell::of`], with a relay before each voter.
+    /// Like [`Cell::of`], with a relay in front of each voter.
     pub async fn behind_fronts(program: &str, layout: Layout) -> Self {
         Self::begin(program, layout, true, None, &[]).await
     }
@@ -165,7 +165,7 @@ impl Cell {
             let mut words: Vec<_> = line.map(str::to_owned).into();
             words.push(upstreams.join(","));
             if layout.relays {
-                // The same links to a voter that another names.
+                // Use the same relays when one voter redirects the replica to another.
                 let links = (0..).zip(&upstreams);
                 let links = links.map(|(at, url)| format!("{}={url}", Self::voter_id(at)));
                 words.extend(["--via".to_owned(), links.collect::<Vec<_>>().join(",")]);
@@ -197,7 +197,7 @@ impl Cell {
         cell
     }
 
-    /// Counts the open transactions that a leader has undone because they were idle or long, by the voters' logs.
+    /// Counts the open transactions that a leader has rolled back after a timeout, by the voters' logs.
     pub fn overdue_transactions(&self) -> usize {
         let undone = |voter: &Node| {
             voter
@@ -208,14 +208,13 @@ impl Cell {
         self.voters.iter().map(undone).sum()
     }
 
-    /// Whether its files stay when it is dropped. They lie in the directory that is returned.
+    /// Sets whether the cell's files are kept when it is dropped. Returns their directory.
     pub fn keep_files(&mut self, keep: bool) -> &Path {
         self.directory.disable_cleanup(keep);
         self.directory.path()
     }
 
-    /// Starts one more voter, the last of the list from now on, that joins where the one at this place is; in the place
-    /// of another one, perhaps. Does not wait.
+    /// Appends and starts a voter that joins through voter `at`, optionally replacing voter `replace`. Does not wait.
     pub fn join(&mut self, at: usize, replace: Option<usize>) {
         let id = Self::voter_id(self.voters.len());
         let number = self.voters.len() + 1;
@@ -232,25 +231,25 @@ impl Cell {
         self.voters.push(voter);
     }
 
-    /// Asks the cell to let the voter at this place go. Any other of its voters may be asked, and says who leads.
+    /// Runs `tidemark voters remove` for voter `at`. The command finds the leader through the other voters.
     pub async fn remove(&self, at: usize) -> Output {
         let others = self.members().filter(|other| *other != at);
         let urls: Vec<_> = others.map(|other| self.voters[other].url()).collect();
         cell_command(&self.program, &["remove", &Self::voter_id(at)], &urls).await
     }
 
-    /// Takes note that the voter at this place is no member any more; its process goes, if it has not ended itself.
+    /// Marks voter `at` as removed, and kills its process if it still runs.
     pub fn let_go(&mut self, at: usize) {
         self.voters[at].kill();
         self.gone.insert(at);
     }
 
-    /// The places of the voters that have not gone.
+    /// The indexes of the voters that were not removed.
     pub fn members(&self) -> impl Iterator<Item = usize> {
         (0..self.voters.len()).filter(|at| !self.gone.contains(at))
     }
 
-    /// Waits until all voters vote that have not gone, and nobody else, as the one that leads has it.
+    /// Waits until the leader's set of voters is exactly the voters that were not removed.
     pub async fn all_vote(&self, deadline: Duration) {
         wait::every(
             wait::STATUS_INTERVAL,
@@ -270,13 +269,13 @@ impl Cell {
         .await;
     }
 
-    /// All nodes that have not gone, the voters first.
+    /// All nodes that were not removed, the voters first.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         let voters = self.members().map(|at| &self.voters[at]);
         voters.chain(&self.replicas)
     }
 
-    /// All nodes that have not gone, the voters first.
+    /// All nodes that were not removed, the voters first.
     pub fn nodes_mut(&mut self) -> impl Iterator<Item = &mut Node> {
         let Self {
             voters,
@@ -289,18 +288,17 @@ impl Cell {
         members.map(|(_, voter)| voter).chain(replicas)
     }
 
-    /// The id of the voter at this place, as it is given and as it calls itself in its answers.
+    /// The node id of the voter at index `at`, as it appears in flags and responses.
     pub fn voter_id(at: usize) -> String {
         format!("{:016x}", at + 1)
     }
 
-    /// Waits until a voter leads; returns its place among them.
+    /// Waits until a voter leads, and returns its index.
     pub async fn leader(&self) -> usize {
         self.leader_that("a voter leads", |_| true).await
     }
 
-    /// Waits until another voter leads than the one at this place, whatever that one thinks; returns the
-    /// place of the other.
+    /// Waits until a voter other than `of` leads, even if `of` still claims to. Returns the new leader's index.
     pub async fn successor(&self, of: usize) -> usize {
         let what = format!("another voter than {} leads", of + 1);
         self.leader_that(&what, |at| at != of).await
@@ -313,12 +311,12 @@ impl Cell {
         .await
     }
 
-    /// The place of the voter that says now that it leads, if any does; of several the one of the newest term.
+    /// The index of the voter that reports itself as leader now. If several do, the one with the highest term.
     pub async fn says_it_leads(&self) -> Option<usize> {
         says_it_leads(&self.voters).await
     }
 
-    /// The Rust client with all nodes to choose from, this one first.
+    /// A Rust client of all nodes, which tries the node at index `first` first.
     pub fn client(&self, first: usize) -> Client {
         client_of(&Vec::from_iter(self.nodes()), first, None)
     }
@@ -343,7 +341,7 @@ impl Cell {
 pub(crate) async fn says_it_leads(voters: &[Node]) -> Option<usize> {
     let mut leaders = Vec::new();
     for (at, voter) in voters.iter().enumerate() {
-        // A process that is stopped keeps its connections open and answers none.
+        // The timeout is for a paused process, which keeps its connections open and never responds.
         let status = tokio::time::timeout(LOOK_WAIT, voter.api().status()).await;
         if let Ok(Ok(status)) = status {
             leaders.extend(status.leading.then_some((status.term, at)));
@@ -368,7 +366,7 @@ pub(crate) fn client_of(nodes: &[&Node], first: usize, deadline: Option<Duration
         .expect("a client of loopback URLs")
 }
 
-/// An open relay before everybody who listens on these addresses.
+/// Starts a relay in front of each address.
 async fn fronts_before(addresses: &[SocketAddr]) -> Vec<Relay> {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut fronts = Vec::new();

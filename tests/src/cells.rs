@@ -25,10 +25,10 @@ pub struct Cells {
     pub replicas: Vec<Node>,
     /// For each cell, the relays through which the other cells reach its voters. Only [`Cells::apart`] makes them.
     pub relays: Vec<Vec<Relay>>,
-    /// What new nodes run.
+    /// The executable that new nodes run.
     pub program: PathBuf,
     flags: Vec<String>,
-    // Last: the directories go when the processes have.
+    // Declared last, so that the directory is removed after the processes are killed.
     directory: TempDir,
 }
 
@@ -41,7 +41,7 @@ impl Cells {
         Self::with_flags(program, cells, &[]).await
     }
 
-    /// Like [`Cells::start`], with these words on every node's command line.
+    /// Like [`Cells::start`], with these flags on every node's command line.
     pub async fn with_flags(program: &str, cells: &[(&str, usize)], flags: &[&str]) -> Self {
         let directory = tempfile::Builder::new().prefix("tidemark-test-").tempdir();
         let mut cluster = Self {
@@ -169,7 +169,7 @@ impl Cells {
         self.voters[cell][0] = voter;
     }
 
-    /// Makes a node with these words and the cluster's flags. It is neither started nor listed.
+    /// Makes a node with these arguments and the cluster's flags. It is neither started nor listed.
     pub fn node(&self, name: &str, words: &[&str]) -> Node {
         let words = [owned(words), self.flags.clone()].concat();
         Node::new(name, &self.program, &self.directory().join(name), words)

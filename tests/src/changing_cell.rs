@@ -13,20 +13,20 @@ use crate::cluster::{CLUSTER_SECRET, PRIMARY_REGION};
 use crate::node::Node;
 use crate::{agreement, wait};
 
-/// How long a look at one node may take.
+/// The timeout of a status request to one node.
 const LOOK_WAIT: Duration = Duration::from_secs(1);
 
-/// Nodes by id, of one cell or on their way to it.
+/// The nodes by id, both members of the cell and those about to join.
 #[derive(Debug)]
 pub struct ChangingCell {
     program: PathBuf,
     nodes: BTreeMap<u64, Node>,
-    // Last: the directories go when the processes have.
+    // Declared last, so that the directory is removed after the processes are killed.
     directory: TempDir,
 }
 
 impl ChangingCell {
-    /// None yet.
+    /// Creates a cell without nodes.
     pub fn new(program: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("tidemark-test-").tempdir();
         Self {
@@ -49,7 +49,7 @@ impl ChangingCell {
         self.node(id)
     }
 
-    /// Has a node be started with these words beside those that all have.
+    /// Sets a node's flags for its next start, in addition to the common ones.
     pub fn set_flags(&mut self, id: u64, more: &[&str]) {
         let number = format!("{id:x}");
         let words = ["primary", "--region", PRIMARY_REGION, "--node-id", &number];
@@ -58,7 +58,7 @@ impl ChangingCell {
         self.node(id).set_arguments(words);
     }
 
-    /// Starts a node of this id that joins where another one is.
+    /// Starts node `id`, which joins the cell through node `at`.
     pub fn join(&mut self, id: u64, at: u64, replace: Option<u64>) {
         let url = self.url(at);
         self.add(id);
@@ -73,7 +73,7 @@ impl ChangingCell {
         self.node(id).start();
     }
 
-    /// Three that begin a cell together; waits until they are ready.
+    /// Bootstraps the cell with nodes 1 to 3, and waits until they are ready.
     pub async fn begin_with_three(&mut self) {
         for id in 1..=3 {
             self.add(id);
@@ -88,7 +88,7 @@ impl ChangingCell {
         }
     }
 
-    /// `ID=URL,…`
+    /// Formats these nodes for `--voter`: `ID=URL,…`.
     pub fn list(&self, ids: &[u64]) -> String {
         let voters = ids.iter().map(|id| format!("{id:x}={}", self.url(*id)));
         voters.collect::<Vec<_>>().join(",")
@@ -99,18 +99,18 @@ impl ChangingCell {
         self.nodes.get_mut(&id).expect("a node of this id")
     }
 
-    /// Its base URL.
+    /// A node's base URL.
     pub fn url(&self, id: u64) -> String {
         self.nodes[&id].url()
     }
 
-    /// Takes a node's disk away, while it is down.
+    /// Deletes a stopped node's data directory.
     pub fn lose_disk(&mut self, id: u64) {
         let data = self.node(id).data();
         std::fs::remove_dir_all(data).expect("remove a node's files");
     }
 
-    /// Waits until a node's process ends by itself; returns how, and what it logged.
+    /// Waits until a node's process exits by itself. Returns its exit status and log.
     pub async fn end(&mut self, id: u64) -> (ExitStatus, String) {
         let node = self.node(id);
         let ended = wait::soon("a process ends by itself", async || node.ended()).await;
@@ -125,7 +125,7 @@ impl ChangingCell {
         status.ok()?.ok()?.cell
     }
 
-    /// Waits until one that runs serves as leader, and returns its id.
+    /// Waits until a running node serves as leader, and returns its id.
     pub async fn leader(&self) -> u64 {
         wait::soon("a node leads", async || {
             let mut leaders = Vec::new();
@@ -161,7 +161,7 @@ impl ChangingCell {
         builder.build().expect("a client of loopback URLs")
     }
 
-    /// Runs `tidemark voters` with these words, at all nodes of these ids.
+    /// Runs `tidemark voters` with these arguments, at all nodes of these ids.
     pub async fn command(&self, words: &[&str], ids: &[u64]) -> Output {
         let urls: Vec<_> = ids.iter().map(|id| self.url(*id)).collect();
         cell_command(&self.program, words, &urls).await
@@ -178,7 +178,7 @@ fn voters(cell: &CellStatus) -> impl Iterator<Item = &CellMember> {
     cell.members.iter().filter(|member| member.voter)
 }
 
-/// Runs `tidemark voters` with these words, at the nodes of these URLs.
+/// Runs `tidemark voters` with these arguments, at the nodes of these URLs.
 pub(crate) async fn cell_command(program: &Path, words: &[&str], urls: &[String]) -> Output {
     let mut command = Command::new(program);
     command.arg("voters").args(words);

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::disk::write_script;
 use crate::node::Node;
 
-/// What stands between a node and its wall clock.
+/// The C source of the preloaded library.
 const SOURCE: &str = include_str!("clocks/clock.c");
 
 /// A way to start nodes whose wall clocks can be set.
@@ -23,7 +23,7 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// For nodes of `program`.
+    /// Builds the library, and a wrapper script for `program`.
     pub fn new(program: &str) -> Self {
         let directory = tempfile::Builder::new()
             .prefix("tidemark-clocks-")
@@ -53,13 +53,12 @@ impl Clocks {
         clocks
     }
 
-    /// What to start in place of the node's program.
+    /// The wrapper script, to start instead of the node's program.
     pub fn program(&self) -> String {
         self.script().to_string_lossy().into_owned()
     }
 
-    /// From now on, also after a restart, the clock of a node that was started is ahead of this machine's by so many
-    /// seconds.
+    /// Sets a started node's wall clock `ahead_s` seconds ahead of the machine's. The offset survives restarts.
     pub fn set(node: &Node, ahead_s: i64) {
         let clock = node.data().with_file_name("clock");
         let clock = OpenOptions::new().write(true).open(clock);

@@ -1,4 +1,4 @@
-//! A primary and replicas, with a relay before the upstream of each replica.
+//! A primary and replicas. Each replica reaches the primary through its own relay (TCP proxy).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -14,15 +14,15 @@ use crate::node::Node;
 
 /// Region of the primary.
 pub(crate) const PRIMARY_REGION: &str = "ENAM";
-/// What the nodes show each other.
+/// The secret with which nodes authenticate to each other.
 pub(crate) const CLUSTER_SECRET: &str = "secret-of-the-tests";
 
 /// Where a replica is and how far from the primary.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
-    /// Its region.
+    /// The replica's region.
     pub region: &'static str,
-    /// The link between it and the primary.
+    /// The link between the replica and the primary.
     pub link: Link,
 }
 
@@ -49,14 +49,14 @@ impl Place {
 pub struct Cluster {
     /// The primary.
     pub primary: Node,
-    /// A replica per place.
+    /// One replica per `Place`.
     pub replicas: Vec<Node>,
     /// The link of each replica to its upstream.
     pub links: Vec<Relay>,
-    /// The link of clients to each node, the primary first: it says that it is reached there. None, unless the
-    /// cluster is [seen from](Cluster::seen_from) somewhere.
+    /// The relay from clients to each node, the primary first. The node advertises the relay's address. Empty unless the cluster is
+    /// [seen from](Cluster::seen_from) a distance.
     pub fronts: Vec<Relay>,
-    // Last: the directories go when the processes have.
+    // Declared last, so that the directory is removed after the processes are killed.
     _directory: TempDir,
 }
 
@@ -71,7 +71,7 @@ impl Cluster {
         Self::begin(program, places, words, &[]).await
     }
 
-    /// Like [`Cluster::start`], for clients that are so far from each node, the primary first.
+    /// Like [`Cluster::start`], with these emulated links between clients and each node, the primary first.
     pub async fn seen_from(program: &str, places: &[Place], distances: &[Link]) -> Self {
         assert_eq!(distances.len(), 1 + places.len(), "one per node");
         Self::begin(program, places, &[], distances).await
@@ -161,15 +161,14 @@ impl Cluster {
         agreement::settled(&nodes, deadline).await
     }
 
-    /// Waits until all nodes agree, then has each recompute the checksums of all databases from their
-    /// pages. Panics if any is not what its position says.
+    /// Waits until all nodes agree, then has each recompute the checksums of all databases from their pages. Panics if any differs
+    /// from the checksum in its position.
     pub async fn verified(&self, deadline: Duration) {
         let nodes: Vec<_> = self.nodes().collect();
         agreement::verified(&nodes, deadline).await;
     }
 
-    /// The Rust client at the place that the cluster is seen from, as it is before it is built: it is given the
-    /// primary, and learns of the others.
+    /// A builder for a client that connects through `fronts`. It has only the primary's URL, and must discover the others.
     pub fn from_afar(&self) -> ClientBuilder {
         Client::builder(format!("http://{}", self.fronts[0].address()))
     }

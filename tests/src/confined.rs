@@ -10,19 +10,19 @@ use crate::disk::write_script;
 
 /// Where cgroups are.
 const ROOT: &str = "/sys/fs/cgroup";
-/// The real program makes its allocator return freed memory. That of the tests has glibc's, which must be told to.
+/// Makes glibc's allocator, which the test binary uses, return freed memory as the real program's allocator does.
 const RETURN_FREED_MEMORY: &str = "export MALLOC_MMAP_THRESHOLD_=131072 MALLOC_ARENA_MAX=4";
 
 /// What the kernel limits.
 #[derive(Clone, Copy, Debug)]
 pub enum Bound {
-    /// Bytes of memory for each node, the pages of files included that the kernel cannot do without.
+    /// Bytes of memory for each node, including page cache that the kernel cannot reclaim.
     Memory(u64),
     /// Bytes a second that all nodes together write to the disk of temporary files.
     Writes(u64),
 }
 
-/// A program that stands in for the node's own and keeps to a bound. Give it to what starts nodes, and drop it after them.
+/// A wrapper script that runs nodes under a resource limit. Start nodes with it, and drop it after them.
 #[derive(Debug)]
 pub struct Confined {
     group: PathBuf,
@@ -30,7 +30,7 @@ pub struct Confined {
 }
 
 impl Confined {
-    /// Fails where the kernel does not let this process make such bounds.
+    /// Fails if this process may not create the cgroup or set its limit.
     pub fn new(program: &str, bound: Bound) -> io::Result<Self> {
         let directory = tempfile::Builder::new()
             .prefix("tidemark-bound-")
@@ -40,7 +40,7 @@ impl Confined {
         let group = parent.join(name);
         fs::create_dir(&group)?;
         let confined = Self { group, directory };
-        // This is written to the common group in any case, to find out whether the kernel takes it.
+        // Always write the limit to the shared cgroup first, to find out whether the kernel accepts it.
         let (common, children) = (
             confined.group.join(file),
             confined.group.join("cgroup.subtree_control"),
@@ -89,7 +89,7 @@ impl Confined {
 
 impl Drop for Confined {
     fn drop(&mut self) {
-        // Its processes are gone. There is nobody left to tell of an error.
+        // The nodes have exited, so remove their cgroups. `drop` cannot report errors.
         for entry in fs::read_dir(&self.group).into_iter().flatten().flatten() {
             let _ = fs::remove_dir(entry.path());
         }
@@ -98,7 +98,7 @@ impl Drop for Confined {
 }
 
 impl Bound {
-    /// The group above, the file that holds the bound, and what to write there.
+    /// Returns the parent cgroup, the name of the limit's file, and the text to write to it.
     fn place(self, beside: &Path) -> io::Result<(PathBuf, &'static str, String)> {
         let root = Path::new(ROOT);
         let unified = root.join("cgroup.subtree_control");
@@ -127,7 +127,7 @@ impl Bound {
     }
 }
 
-/// The numbers of the disk that a directory is on. The kernel bounds whole disks, not their partitions.
+/// Returns `major:minor` of the disk that a directory is on. The kernel limits whole disks, not partitions.
 fn disk(directory: &Path) -> io::Result<String> {
     let device = fs::metadata(directory)?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));

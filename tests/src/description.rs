@@ -13,22 +13,22 @@ use serde_json::{Map, Value, json};
 
 use crate::api::Reply;
 
-/// What the nodes of a cluster say to each other is not described, nor is the page for people.
+/// The paths that the OpenAPI description omits: node-to-node routes and the web console.
 const LEFT_OUT: [&str; 4] = [
     "/tidemark/v1/stream",
     "/tidemark/v1/raft",
     "/tidemark/v1/cell/databases/",
     "/console/",
 ];
-/// What the HTTP library itself answers, without a body, to what is hardly HTTP.
+/// The statuses that the HTTP library itself returns, without a body, for malformed requests.
 const OF_THE_LIBRARY: [u16; 4] = [400, 413, 414, 431];
 
-/// The description that nodes of this build serve.
+/// The OpenAPI description that nodes of this build serve.
 #[derive(Debug)]
 pub struct Description {
     document: Value,
     operations: Vec<Operation>,
-    /// By the pointer of the schema. Made when they are needed.
+    /// Validators by the JSON pointer of their schema, compiled on demand.
     validators: Mutex<HashMap<String, Arc<Validator>>>,
 }
 
@@ -37,9 +37,9 @@ pub struct Description {
 pub struct Operation {
     /// The method.
     pub method: Method,
-    /// The path, with `{name}` where something is to be put in.
+    /// The path, with `{name}` placeholders.
     pub path: String,
-    /// Where it is in the document.
+    /// The operation's JSON pointer in the document.
     pointer: String,
 }
 
@@ -85,17 +85,17 @@ impl Description {
         }
     }
 
-    /// The document, closed.
+    /// The OpenAPI document, changed to forbid undescribed properties.
     pub fn document(&self) -> &Value {
         &self.document
     }
 
-    /// All that can be asked for.
+    /// All described operations.
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
 
-    /// The operation that a request is.
+    /// Finds the operation that matches a request.
     pub fn operation(&self, method: &Method, path: &str) -> Option<&Operation> {
         let path = path.split(['?', '#']).next().unwrap_or_default();
         let method = if *method == Method::HEAD {
@@ -108,7 +108,7 @@ impl Description {
         fitting.min_by_key(|operation| operation.placeholders())
     }
 
-    /// The statuses that an operation is said to answer, each with the kinds of failure that it stands for.
+    /// An operation's documented statuses, each with its failure kinds.
     pub fn answers(&self, operation: &Operation) -> Vec<(u16, Vec<String>)> {
         let responses = &self.at(&operation.pointer)["responses"];
         let answers = object(responses).keys().map(|status| {
@@ -121,7 +121,7 @@ impl Description {
         answers.collect()
     }
 
-    /// Holds an answer against the description; says how they differ.
+    /// Validates a response against the description. The error describes the difference.
     pub fn check(&self, method: &Method, path: &str, reply: &Reply) -> Result<(), String> {
         let said = self.compare(method, path, reply);
         said.map_err(|why| format!("{method} {path}: {} {}: {why}", reply.status, reply.text))
@@ -196,7 +196,7 @@ impl Description {
         }
     }
 
-    /// Holds a value against the schema at `pointer`.
+    /// Validates a value against the schema at `pointer`.
     pub fn valid(&self, pointer: &str, value: &Value) -> Result<(), String> {
         let mut wrong = String::new();
         for error in self.validator(pointer).iter_errors(value) {
@@ -222,7 +222,7 @@ impl Description {
         there.unwrap_or_else(|| panic!("the description has no {pointer}"))
     }
 
-    /// Where a reference leads, or the place itself if there is none.
+    /// Resolves the `$ref` at `pointer`. Returns `pointer` itself if there is none.
     fn followed(&self, pointer: &str) -> String {
         match self.at(pointer)["$ref"].as_str() {
             Some(reference) => reference.trim_start_matches('#').to_owned(),
@@ -231,7 +231,7 @@ impl Description {
     }
 }
 
-/// Shuts every object that lists its properties, and every `allOf`, against others.
+/// Forbids additional properties in every object that lists its properties, and in every `allOf`.
 fn close(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(close),
@@ -256,7 +256,7 @@ fn object(value: &Value) -> &Map<String, Value> {
     value.as_object().expect("an object")
 }
 
-/// A key as part of a pointer.
+/// Escapes a key for a JSON pointer.
 fn escaped(key: &str) -> String {
     key.replace('~', "~0").replace('/', "~1")
 }

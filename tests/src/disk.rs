@@ -21,7 +21,7 @@ pub use powered::PoweredCell;
 pub use small::{SmallDiskCell, SmallDisks};
 pub use volatile::Lost;
 
-/// Writes a program for the shell.
+/// Writes an executable shell script.
 pub(crate) fn write_script(path: &Path, text: &str) {
     std::fs::write(path, text).expect("write a script");
     std::fs::set_permissions(path, Permissions::from_mode(0o755)).expect("make it a program");

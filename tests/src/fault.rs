@@ -6,25 +6,25 @@ use tidemark_deploy::Link;
 
 use crate::cell::Cell;
 
-/// What is done to a voter, and undone later.
+/// A fault that is injected into a voter, and undone later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     /// kill -9.
     Kill,
     /// SIGSTOP.
     Freeze,
-    /// It hears nobody, and nobody hears it.
+    /// All traffic to and from the other voters is blocked.
     Isolate,
-    /// It hears nobody.
+    /// Traffic from the other voters is blocked.
     Deafen,
-    /// Nobody hears it.
+    /// Traffic to the other voters is blocked.
     Mute,
-    /// What it says arrives late, and what is said to it.
+    /// Traffic to and from the other voters is delayed.
     Slow,
 }
 
 impl Fault {
-    /// All of them.
+    /// All faults.
     pub const ALL: [Self; 6] = [
         Self::Kill,
         Self::Freeze,
@@ -33,14 +33,14 @@ impl Fault {
         Self::Mute,
         Self::Slow,
     ];
-    /// The link of one that is slow, in each direction.
+    /// The link of a slow voter, in each direction.
     pub const SLOW: Link = Link {
         delay: Duration::from_millis(30),
         jitter: Duration::from_millis(120),
         bytes_per_second: None,
     };
 
-    /// Does it to the voter at this place.
+    /// Injects the fault into the voter at index `at`.
     pub fn inject(self, cell: &mut Cell, at: usize) {
         match self {
             Self::Kill => cell.voters[at].kill(),
@@ -52,7 +52,7 @@ impl Fault {
         }
     }
 
-    /// Undoes it; waits until a process that was killed is ready.
+    /// Undoes the fault. A killed voter is restarted, and awaited until it is ready.
     pub async fn undo(self, cell: &mut Cell, at: usize) {
         match self {
             Self::Kill => {

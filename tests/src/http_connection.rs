@@ -22,7 +22,7 @@ impl HttpConnection {
     pub async fn connect(address: SocketAddr) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // It ends when the sender is dropped or the peer closes; the sender then says so.
+        // The task ends when the sender is dropped or the peer closes. Errors surface through the sender.
         tokio::spawn(connection);
         Ok(Self { sender })
     }

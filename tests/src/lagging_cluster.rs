@@ -20,13 +20,13 @@ const REGIONS: [&str; 3] = ["WEUR", "APAC", "OC"];
 /// The link between a replica and the primary.
 #[derive(Debug)]
 pub struct ReplicaLink {
-    /// Nearer to the replica: breaks connections, and disrupts messages.
+    /// The hop next to the replica, which breaks connections and disrupts messages.
     pub proxy: StreamProxy,
-    /// Behind it: delay, jitter, cuts.
+    /// The hop next to the primary, which adds delay and jitter, and can be cut.
     pub relay: Relay,
 }
 
-/// The nodes, which run, and the links.
+/// A running primary and its replicas, with the links between them.
 #[derive(Debug)]
 pub struct LaggingCluster {
     /// The primary.
@@ -35,12 +35,12 @@ pub struct LaggingCluster {
     pub replicas: Vec<Node>,
     /// The link of each replica.
     pub links: Vec<ReplicaLink>,
-    // Last: the directories go when the processes have.
+    // Declared last, so that the directory is removed after the processes are killed.
     _directory: TempDir,
 }
 
 impl LaggingCluster {
-    /// Starts all, and waits until they are ready. The links are good at first. `seed` makes what happens on them.
+    /// Starts all nodes, and waits until they are ready. The links start healthy. `seed` drives their random faults.
     pub async fn start(program: &str, seed: u64) -> Self {
         let directory = tempfile::Builder::new()
             .prefix("tidemark-test-")
@@ -71,7 +71,7 @@ impl LaggingCluster {
             replicas.push(node(
                 "replica",
                 region,
-                // What is packed cannot be told apart from damage once it comes in another order.
+                // No compression: reordered compressed messages would look like corruption.
                 ["--upstream", &upstream, "--replication-compression", "none"]
                     .map(str::to_owned)
                     .into(),

@@ -13,16 +13,16 @@ use std::time::Duration;
 
 use tidemark_deploy::{Direction, Link, Relay};
 
-/// A relay from each voter to each other, by their places. None at all for voters that talk directly.
+/// A relay from each voter to each other voter, by their indexes. Empty if the voters connect directly.
 #[derive(Debug, Default)]
 pub struct Links {
     relays: BTreeMap<(usize, usize), Relay>,
-    /// Those of each replica to each voter, by their places.
+    /// A relay from each replica to each voter, by their indexes.
     of_replicas: BTreeMap<(usize, usize), Relay>,
 }
 
 impl Links {
-    /// Open links between all who listen on these addresses.
+    /// Starts a relay for each ordered pair of addresses.
     pub(crate) async fn between(addresses: &[SocketAddr]) -> Self {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut relays = BTreeMap::new();
@@ -41,7 +41,7 @@ impl Links {
         }
     }
 
-    /// Opens links from the replica of this place to all voters; returns where it finds them.
+    /// Starts relays from a replica to all voters, and returns their URLs.
     pub(crate) async fn of_replica(&mut self, place: usize, voters: &[SocketAddr]) -> Vec<String> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut urls = Vec::new();
@@ -55,7 +55,7 @@ impl Links {
         urls
     }
 
-    /// Where the one at this place finds each other.
+    /// Returns each other voter's index, and the URL through which this voter reaches it.
     pub(crate) fn from(&self, place: usize) -> impl Iterator<Item = (usize, String)> {
         let own = self
             .relays
@@ -64,31 +64,31 @@ impl Links {
         own.map(|((_, to), relay)| (*to, format!("http://{}", relay.address())))
     }
 
-    /// From now on nothing arrives at `listener` that `speaker` says, whether it asks or answers.
+    /// Blocks all traffic from `speaker` to `listener`, both requests and responses.
     pub fn deafen(&self, listener: usize, speaker: usize) {
         self.directions(listener, speaker)
             .for_each(|(relay, direction)| relay.cut(direction));
     }
 
-    /// From now on `listener` hears nobody.
+    /// Blocks traffic from all other voters to `listener`.
     pub fn deafen_to_all(&self, listener: usize) {
         self.others(listener)
             .for_each(|speaker| self.deafen(listener, speaker));
     }
 
-    /// From now on nobody hears `speaker`.
+    /// Blocks traffic from `speaker` to all other voters.
     pub fn mute(&self, speaker: usize) {
         self.others(speaker)
             .for_each(|listener| self.deafen(listener, speaker));
     }
 
-    /// From now on nothing passes between the one at this place and any other.
+    /// Blocks all traffic between this voter and the others.
     pub fn isolate(&self, place: usize) {
         self.deafen_to_all(place);
         self.mute(place);
     }
 
-    /// What the links to and from the one at this place are like from now on.
+    /// Sets the delay, jitter and bandwidth between this voter and the others.
     pub fn set_link(&self, place: usize, link: Link) {
         let own = self
             .relays
@@ -97,26 +97,25 @@ impl Links {
         own.for_each(|(_, relay)| relay.set_link(link));
     }
 
-    /// Puts the ones at these places a round trip of so many milliseconds apart.
+    /// Sets the round-trip time between two voters.
     pub fn set_round_trip(&self, one: usize, other: usize, ms: u64) {
         let link = Link::with_delay(Duration::from_millis(ms) / 2);
         self.relays[&(one, other)].set_link(link);
         self.relays[&(other, one)].set_link(link);
     }
 
-    /// What the links between replicas and voters are like from now on.
+    /// Sets the delay, jitter and bandwidth between replicas and voters.
     pub fn set_link_of_replicas(&self, link: Link) {
         let relays = self.of_replicas.values();
         relays.for_each(|relay| relay.set_link(link));
     }
 
-    /// Opens every link; what waited on it arrives first.
+    /// Restores all links between voters. Bytes that were held back arrive first.
     pub fn heal(&self) {
         self.relays.values().for_each(Relay::heal_both);
     }
 
-    /// From now on one byte in so many, on average, arrives as another on every link, those of replicas too. `None`: none
-    /// does.
+    /// Corrupts one byte in `every`, on average, on all links including those of replicas. `None` turns that off.
     pub fn damage(&self, every: Option<NonZeroU64>) {
         for relay in self.relays.values().chain(self.of_replicas.values()) {
             relay.damage(Direction::ToTarget, every);
@@ -124,7 +123,7 @@ impl Links {
         }
     }
 
-    /// How many bytes arrived as others so far.
+    /// The number of bytes corrupted so far.
     pub fn damaged(&self) -> u64 {
         let both = |relay: &Relay| {
             relay.damaged(Direction::ToTarget) + relay.damaged(Direction::FromTarget)
@@ -133,7 +132,7 @@ impl Links {
         all.map(both).sum()
     }
 
-    /// The bytes that the voter at this place has sent to all other voters so far, without its answers.
+    /// The request bytes that this voter has sent to all other voters so far. Responses are not counted.
     pub fn sent_by(&self, place: usize) -> u64 {
         let relays = self.others(place).map(|to| &self.relays[&(place, to)]);
         relays.map(|relay| relay.traffic().bytes_to_target).sum()
@@ -144,7 +143,7 @@ impl Links {
         own.map(|(_, to)| *to)
     }
 
-    /// What carries the words of `speaker` to `listener`. Panics if there are no relays.
+    /// The relay directions that carry traffic from `speaker` to `listener`. Panics if there are no relays.
     fn directions(
         &self,
         listener: usize,

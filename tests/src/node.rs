@@ -22,9 +22,9 @@ use crate::wait;
 
 /// Lines of a node's log that a failed test prints.
 const LOG_LINES_SHOWN: usize = 60;
-/// What ends a process that ends itself.
+/// The signal that ends a process when it aborts.
 const SIGABRT: i32 = 6;
-/// The variable that gives all nodes and commands of a run a key.
+/// The environment variable that gives one encryption key to all nodes and commands of a run.
 const KEY_OF_ALL: &str = "TIDEMARK_DATA_KEY_FILE";
 const ENCRYPTED_HEADER_BYTES: usize = 4096;
 /// What nodes log.
@@ -36,14 +36,14 @@ pub struct Node {
     name: String,
     program: PathBuf,
     arguments: Vec<String>,
-    /// Variables of its environment, from the next start on.
+    /// Environment variables, applied from the next start on.
     pub variables: Vec<(String, String)>,
     directory: PathBuf,
     address: SocketAddr,
-    /// Whose certificates its clients believe. None: it speaks plain HTTP.
+    /// The file of root certificates that clients trust. `None` if the node uses plain HTTP.
     roots: Option<PathBuf>,
     process: Option<Child>,
-    /// Its standard input, from which it reads fail points.
+    /// The standard input, from which the node reads fail points.
     stdin: Option<ChildStdin>,
     running: Running,
 }
@@ -66,7 +66,7 @@ impl Running {
 impl Node {
     /// A node that is not started yet. `directory` gets its data and, beside it, its log.
     pub fn new(name: &str, program: &Path, directory: &Path, arguments: Vec<String>) -> Self {
-        // For whoever speaks HTTP to it without this harness.
+        // Install the TLS provider, for tests that build their own HTTP client.
         tidemark_net::choose_cryptography();
         Self {
             name: name.to_owned(),
@@ -82,33 +82,33 @@ impl Node {
         }
     }
 
-    /// Sets the words of its command line, once those are known that depend on the addresses of others.
+    /// Replaces the command line arguments, which may depend on the addresses of other nodes.
     pub fn set_arguments(&mut self, arguments: Vec<String>) {
         self.arguments = arguments;
     }
 
-    /// Has clients speak TLS to it and believe the authorities in this file.
+    /// Makes clients connect with TLS, trusting the root certificates in this file.
     pub(crate) fn encrypt(&mut self, roots: PathBuf) {
         self.roots = Some(roots);
     }
 
-    /// Has it start with these words, which say that it speaks TLS; clients believe the authorities in this file.
+    /// Sets `arguments`, which must enable TLS, and makes clients trust the root certificates in `roots`.
     pub fn secure(&mut self, arguments: Vec<String>, roots: PathBuf) {
         self.set_arguments(arguments);
         self.encrypt(roots);
     }
 
-    /// Sets the address on which it listens from its next start on.
+    /// Sets the address on which the node listens from its next start on.
     pub fn set_address(&mut self, address: SocketAddr) {
         self.address = address;
     }
 
-    /// Sets the program that it runs from its next start on.
+    /// Sets the program that the node runs from its next start on.
     pub fn set_program(&mut self, program: &Path) {
         program.clone_into(&mut self.program);
     }
 
-    /// Adds words to its command line.
+    /// Appends command line arguments.
     pub fn add_arguments(&mut self, words: impl IntoIterator<Item = String>) {
         self.arguments.extend(words);
     }
@@ -118,7 +118,7 @@ impl Node {
         self.directory.join("data.key")
     }
 
-    /// Has it encrypt its directory from its next start on, unless all nodes have a key already.
+    /// Makes the node encrypt its directory from its next start on, unless it has a key already.
     pub fn give_key(&mut self) {
         if self.key().is_some() {
             return;
@@ -134,7 +134,7 @@ impl Node {
         own.or_else(|| std::env::var_os(KEY_OF_ALL).map(PathBuf::from))
     }
 
-    /// Returns the content of one of its files as the node reads it, and the offset at which that is stored.
+    /// Returns the decrypted content of one of the node's files, and the offset at which it starts in the file.
     pub fn read_file(&self, path: &Path) -> std::io::Result<(Vec<u8>, usize)> {
         let Some(key) = self.key() else {
             return Ok((std::fs::read(path)?, 0));
@@ -152,23 +152,23 @@ impl Node {
         Ok((content, ENCRYPTED_HEADER_BYTES))
     }
 
-    /// Kills it, and starts it with a key. Waits until it has encrypted its directory and is ready.
+    /// Kills the node, and starts it with a key. Waits until it has encrypted its directory and is ready.
     pub async fn restart_with_key(&mut self) {
         self.give_key();
         self.kill_and_restart().await;
     }
 
-    /// What it is called in messages.
+    /// The node's name in messages.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Where it listens.
+    /// The node's listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Its base URL.
+    /// The node's base URL.
     pub fn url(&self) -> String {
         let scheme = if self.roots.is_some() {
             "https"
@@ -178,7 +178,7 @@ impl Node {
         format!("{scheme}://{}", self.address)
     }
 
-    /// HTTP to it, without a library.
+    /// A plain HTTP client of the node.
     pub fn api(&self) -> Api {
         match &self.roots {
             Some(roots) => Api::believing(&self.url(), roots),
@@ -194,13 +194,13 @@ impl Node {
         output.expect("run the program")
     }
 
-    /// The authorities that a client has to believe, in PEM.
+    /// The root certificates that a client must trust, in PEM.
     pub(crate) fn roots(&self) -> Option<Vec<u8>> {
         let roots = self.roots.as_ref()?;
         Some(std::fs::read(roots).expect("read the authorities"))
     }
 
-    /// Root of its files.
+    /// The node's data directory.
     pub fn data(&self) -> PathBuf {
         self.directory.join("data")
     }
@@ -230,7 +230,7 @@ impl Node {
             .env(points::VARIABLE, points::STDIN)
             .stdout(log.try_clone().expect("a second handle of the log"))
             .stderr(log);
-        // Settings of whoever runs the tests are not the tests', except a key for all nodes.
+        // Do not inherit the developer's `TIDEMARK_*` settings, except the key for all nodes.
         let is_foreign = |name: &str| name.starts_with("TIDEMARK_") && name != KEY_OF_ALL;
         for (variable, _) in std::env::vars().filter(|(name, _)| is_foreign(name)) {
             command.env_remove(variable);
@@ -269,19 +269,19 @@ impl Node {
         eprintln!("died at {name}");
     }
 
-    /// Keeps a copy of its files as they are, those of the log last, as the log is never behind.
+    /// Saves a copy of the node's files. The log is copied last, because it must never be behind the databases.
     pub fn keep_disk(&self) {
         let kept = self.kept();
         std::fs::create_dir_all(&kept).expect("make a directory for the copy");
         for part in ["databases", "."] {
             let from = self.data().join(part);
-            // The program: it takes files that come and go meanwhile.
+            // Use `cp`, which tolerates files that appear or vanish meanwhile.
             let told = Command::new("cp").arg("-an").arg(from).arg(&kept).output();
             told.expect("run cp");
         }
     }
 
-    /// Puts that copy in the place of its files, while it is down: as if nothing since had reached the disk.
+    /// Restores a stopped node's files from `keep_disk`, as if no later write had reached the disk.
     pub fn lose_since_kept(&self) {
         self.lose_disk();
         std::fs::rename(self.kept(), self.data()).expect("put the copy in place");
@@ -291,13 +291,13 @@ impl Node {
         self.directory.join("kept")
     }
 
-    /// Takes its files away, while it is down.
+    /// Deletes a stopped node's data directory.
     pub fn lose_disk(&self) {
         assert!(self.process.is_none(), "{} runs", self.name);
         std::fs::remove_dir_all(self.data()).expect("remove a node's files");
     }
 
-    /// Waits until it says that it is ready. Panics if it ends instead.
+    /// Waits until the node reports that it is ready. Panics if it exits instead.
     pub async fn ready(&mut self) {
         self.ready_within(wait::SOON).await;
     }
@@ -315,12 +315,12 @@ impl Node {
         .await;
     }
 
-    /// The process. Panics if it does not run.
+    /// The process id. Panics if the node is not running.
     pub fn pid(&self) -> u32 {
         self.process.as_ref().expect("a running node").id()
     }
 
-    /// Tells which process it is, from now on.
+    /// Returns a handle that tracks the node's process id across restarts.
     pub fn running(&self) -> Running {
         self.running.clone()
     }
@@ -341,21 +341,21 @@ impl Node {
         }
     }
 
-    /// Stops it from running, without telling it: SIGSTOP.
+    /// Pauses the process with SIGSTOP.
     pub fn freeze(&self) {
         signal(self.pid(), "STOP");
-        // Its other threads run on until the one that takes the signal gets the processor.
+        // Wait for the stop: other threads keep running until the one that gets the signal is scheduled.
         let pid = Pid::from_child(self.process.as_ref().expect("a running node"));
         let states = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         retry_on_intr(|| waitid(WaitId::Pid(pid), states)).expect("wait for the node to stop");
     }
 
-    /// Lets it run again: SIGCONT.
+    /// Resumes the process with SIGCONT.
     pub fn thaw(&self) {
         signal(self.pid(), "CONT");
     }
 
-    /// SIGTERM; waits until the process has ended, and asserts that it ended well.
+    /// Sends SIGTERM, waits until the process exits, and asserts that it succeeded.
     pub async fn stop(&mut self) {
         let Some(mut process) = self.process.take() else {
             return;
@@ -380,7 +380,7 @@ impl Node {
         self.ready().await;
     }
 
-    /// What it logged since its first start.
+    /// The node's log since its first start.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.log_path()).unwrap_or_default()
     }
@@ -394,7 +394,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         let ended = self.ended();
         if let Some(mut process) = self.process.take() {
-            // It may have ended by itself; there is nobody left to tell.
+            // Ignore errors: the process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -414,7 +414,7 @@ impl Drop for Node {
 
 /// Sends a signal, by its name without `SIG`, to a process.
 pub fn signal(process: u32, name: &str) {
-    // The shell's own `kill`: the standard library only knows SIGKILL.
+    // Use the shell's `kill`: the standard library can only send SIGKILL.
     let told = Command::new("sh")
         .arg("-c")
         .arg(format!("kill -{name} {process}"))

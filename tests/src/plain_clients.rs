@@ -15,12 +15,12 @@ use crate::api::Api;
 use crate::node::Node;
 use crate::wait;
 
-/// The database that they write to.
+/// The database that the clients write to.
 const DATABASE: &str = "clients";
-/// Longest rest of a client. Long enough that some connections between the nodes are idle, too, when one of them stops.
+/// A client's longest pause. Long enough that some connections between the nodes are idle, too, when one of them stops.
 const REST_MAX_MS: u64 = 300;
 
-/// Clients at work, each at one node. Dropping it ends them.
+/// Running clients, each bound to one node. Dropping this stops them.
 #[derive(Debug)]
 pub struct PlainClients {
     stop: Arc<AtomicBool>,
@@ -29,23 +29,23 @@ pub struct PlainClients {
     clients: JoinSet<Vec<Attempt>>,
 }
 
-/// One request, and what became of it.
+/// One request and its outcome.
 #[derive(Clone, Debug)]
 pub struct Attempt {
     /// The node that was asked.
     pub node: String,
-    /// The value that it was to write; `None` for a read.
+    /// The value to write. `None` for a read.
     pub value: Option<u64>,
     /// When it was sent.
     pub sent: Instant,
-    /// When its answer was there.
+    /// When the response arrived.
     pub answered: Instant,
-    /// What went wrong, in the words of the answer.
+    /// The error text, if the request failed.
     pub failure: Option<String>,
 }
 
 impl PlainClients {
-    /// Makes the table that they write to. `node` may be any.
+    /// Creates the clients' table through any node.
     pub async fn make_table(node: &Node) {
         let api = node.api();
         api.create(DATABASE).await;
@@ -53,8 +53,7 @@ impl PlainClients {
         api.query(DATABASE, table).ok().await;
     }
 
-    /// Sets `count` clients to work at each of these nodes. `values` is where their values begin: no others may be
-    /// written from there on.
+    /// Starts `count` clients at each node. They write values from `values` upwards, which nothing else may use.
     pub fn at<'n>(nodes: impl IntoIterator<Item = &'n Node>, count: u64, values: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut written = Vec::new();
@@ -97,7 +96,7 @@ impl PlainClients {
         .await;
     }
 
-    /// Lets every client finish what it is at; returns what became of all requests.
+    /// Stops the clients after their current requests, and returns all outcomes.
     pub async fn stop(mut self) -> Vec<Attempt> {
         self.stop.store(true, Ordering::Relaxed);
         let mut attempts = Vec::new();

@@ -12,11 +12,11 @@ use tempfile::TempDir;
 
 use crate::disk::write_script;
 
-/// Has a node listen to its standard input.
+/// The environment variable that makes a node read fail points from standard input.
 pub(crate) const VARIABLE: &str = "POINTS_FROM";
 /// The value of [`VARIABLE`].
 pub(crate) const STDIN: &str = "stdin";
-/// Has a point that is set before the node starts.
+/// The environment variable with the fail points to set before the node starts.
 const AT_START: &str = "POINT_AT_START";
 
 /// A fail point, and what a node does there.
@@ -24,16 +24,16 @@ const AT_START: &str = "POINT_AT_START";
 pub enum Point {
     /// The process ends, as if killed, when it passes the point for the `nth` time.
     Crash {
-        /// The point.
+        /// The fail point's name.
         name: &'static str,
-        /// From 1.
+        /// Counted from 1.
         nth: u32,
     },
-    /// What `fail` has in words: `return`, `sleep(100)`, `off`.
+    /// Sets actions in the syntax of the `fail` crate: `return`, `sleep(100)`, `off`.
     Set {
-        /// The point.
+        /// The fail point's name.
         name: &'static str,
-        /// The words.
+        /// The actions to run there.
         actions: &'static str,
     },
 }
@@ -48,7 +48,7 @@ impl fmt::Display for Point {
 }
 
 /// A program whose voters have a longer lease and election timeouts, so that a busy machine causes no election. A killed leader is
-/// replaced that much later. Give it to what starts nodes, and drop it after them.
+/// replaced that much later. Start nodes with it, and drop it after them.
 #[derive(Debug)]
 pub struct LongTimeouts(TempDir);
 
@@ -58,12 +58,12 @@ impl LongTimeouts {
         Self::of_roles(program, factor, &["primary"])
     }
 
-    /// Only lets a live query take that much more processor time.
+    /// Multiplies only a live query's CPU time limit by `factor`.
     pub fn of_live_queries(program: &str, factor: u32) -> Self {
         Self::of_roles(program, factor, &["server"])
     }
 
-    /// Does both, and replicas also wait that much longer for a leader that is silent.
+    /// Multiplies the voters' timeouts, the live queries' CPU limit, and the replicas' wait for a silent leader by `factor`.
     pub fn all(program: &str, factor: u32) -> Self {
         Self::of_roles(program, factor, &["primary", "replica", "server"])
     }
@@ -83,7 +83,7 @@ impl LongTimeouts {
     }
 }
 
-/// What a node logs last that dies at a point.
+/// The last log line of a node that crashes at a fail point.
 pub(crate) fn crash_line(name: &str) -> String {
     format!("the process ends at {name}")
 }

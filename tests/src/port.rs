@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 /// those could take the port of a node while it is down.
 const RANGE: std::ops::Range<u16> = 15_000..32_000;
 
-/// The addresses that the kept nodes of earlier releases have stored. No other test is given their ports.
+/// The addresses stored in the saved data directories of earlier releases. No other test is given their ports.
 pub const STORED_ADDRESSES: [SocketAddr; 4] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_410),
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_411),

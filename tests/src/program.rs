@@ -6,17 +6,17 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// Time between two looks at a process.
+/// How often to check whether a process has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// A process and all that it has started.
+/// A process group: a process and its descendants.
 #[derive(Debug)]
 pub struct Group(Child);
 
-/// What a program came to.
+/// The exit status and output of a program.
 #[derive(Debug)]
 pub struct Ran {
-    /// None if it had to be killed.
+    /// `None` if the program timed out and was killed.
     status: Option<ExitStatus>,
     pub out: String,
     pub err: String,
@@ -28,7 +28,7 @@ impl Group {
         process.map(Self)
     }
 
-    /// How it ended, if it has.
+    /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.0.try_wait().expect("look at a process")
     }
@@ -46,7 +46,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // One that has ended gave its number back: it may be another's by now.
+        // Do not signal an exited process: its id may have been reused.
         if self.ended().is_some() {
             return;
         }
@@ -64,9 +64,9 @@ impl Ran {
     }
 }
 
-/// Runs a program to its end, but no longer than this.
+/// Runs a program to completion, or kills it after `longest`.
 pub async fn run(command: &mut Command, longest: Duration) -> io::Result<Ran> {
-    // Files, not pipes: nobody need read them for the program to go on.
+    // Use files, because an unread pipe would block the program.
     let (out, err) = (tempfile::tempfile()?, tempfile::tempfile()?);
     command.stdout(out.try_clone()?).stderr(err.try_clone()?);
     let mut group = Group::start(command)?;

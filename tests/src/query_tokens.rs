@@ -23,7 +23,7 @@ pub struct QueryTokens {
 impl QueryTokens {
     /// This token allows everything.
     pub const TOKEN: &str = "token-of-the-owner";
-    /// The header with that token.
+    /// The authorization header with `TOKEN`.
     pub const OWNER: (&str, &str) = ("authorization", "Bearer token-of-the-owner");
     /// A query of one room. At first `lobby` has the message `hello`.
     pub const SQL: &str = "SELECT text FROM messages WHERE room = ? ORDER BY rowid";
@@ -95,7 +95,7 @@ impl QueryTokens {
             .bookmark()
     }
 
-    /// Signs a token for a query of `chat`, with these seconds in caches.
+    /// Signs a token for a query of `chat`, with these cache lifetimes in seconds.
     pub fn token(&self, sql: &str, max_age: u64, stale_while_revalidate: u64) -> String {
         let claim = QueryClaim {
             max_age,

@@ -3,8 +3,8 @@
 /// The variable that fixes the seed.
 const VARIABLE: &str = "TIDEMARK_SEED";
 
-/// Where a test's choices come from: `TIDEMARK_SEED`, or a new number each time. Printed, so that a
-/// failure can be had again as far as processes on a real machine repeat.
+/// The seed of a test's random choices: `TIDEMARK_SEED`, or a new number each time. It is printed so that a failure can be
+/// reproduced, as far as real processes are deterministic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seed(u64);
 
@@ -19,7 +19,7 @@ impl Seed {
         Self(seed)
     }
 
-    /// This one.
+    /// Uses `number` as the seed.
     pub fn given(number: u64) -> Self {
         Self(number)
     }
@@ -29,7 +29,7 @@ impl Seed {
         self.0
     }
 
-    /// A stream of choices, one of many: streams of different numbers are independent.
+    /// Returns a random generator. Different values of `number` give independent generators.
     pub fn stream(self, number: u64) -> fastrand::Rng {
         let mut all = fastrand::Rng::with_seed(self.0 ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         all.fork()

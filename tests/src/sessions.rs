@@ -3,7 +3,7 @@
 //! - Each request goes to a random node with the session's token: a constraint at first, then the greatest bookmark of the
 //!   answers so far.
 //! - A session has several requests in flight, so answers arrive out of order.
-//! - A session never retries, so a write may stay in doubt.
+//! - A session never retries, so a write's outcome may stay unknown.
 //!
 //! *Careless* clients do the same without a token. The checker must find violations in their history. Otherwise the replicas
 //! did not lag enough for the test to show anything.
@@ -30,12 +30,12 @@ use endpoint::Endpoint;
 use requester::Requester;
 use token::Token;
 
-/// Requests of one session that are under way at once.
+/// Requests of one session that are in flight at once.
 const REQUESTERS: u32 = 2;
-/// Careless clients have numbers from here.
+/// The first session number of the control clients, which send no session token.
 const CARELESS_FROM: u32 = 1000;
 
-/// Sessions at work. Dropping it ends them.
+/// Running sessions. Dropping this stops them.
 #[derive(Debug)]
 pub struct Sessions {
     recorder: Arc<Recorder>,
@@ -43,18 +43,17 @@ pub struct Sessions {
     requesters: JoinSet<()>,
 }
 
-/// What a sound run was like.
+/// The statistics of a run without violations.
 #[derive(Debug)]
 pub struct Findings {
     /// Counts of all that was done.
     pub summary: Summary,
-    /// How often those who carried no token did not get what a session is promised.
+    /// How often the clients without a token missed each session guarantee.
     pub careless: BTreeMap<&'static str, usize>,
 }
 
 impl Sessions {
-    /// Makes the table and sets so many sessions to work for each of: the REST API, the binding, both in turn;
-    /// and a careless client for each.
+    /// Creates the table. Starts `each` sessions and one client without a token for each of: the REST API, the binding, and both in turn.
     pub async fn start(cluster: &LaggingCluster, seed: Seed, each: u32, rest: Duration) -> Self {
         let api = cluster.primary.api();
         api.create(DATABASE).await;
@@ -113,8 +112,7 @@ impl Sessions {
         .await;
     }
 
-    /// Stops the clients, waits until all nodes agree and have verified their content, and panics if a
-    /// promise was broken.
+    /// Stops the clients, waits until all nodes agree and have verified their content, and panics if a guarantee was violated.
     pub async fn check(mut self, cluster: &LaggingCluster) -> Findings {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.requesters.join_next().await {
@@ -143,7 +141,7 @@ impl Sessions {
     }
 }
 
-/// Takes the sessions of careless clients for none; returns what they would have been.
+/// Clears the session numbers of the clients without a token. Returns a copy of their requests that keeps the numbers.
 fn split_careless(history: &mut History) -> History {
     let careless = |session: Option<u32>| session.is_some_and(|number| number >= CARELESS_FROM);
     let mut theirs = History::default();

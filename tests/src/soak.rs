@@ -5,15 +5,15 @@
 //!    readers use them.
 //! 2. The run has *epochs* of two minutes, each with its own table. Faults (`fault`) come and go. A write must be
 //!    acknowledged after each fault, and during each that leaves a majority.
-//! 3. At the end of an epoch all faults are undone and the clients rest. All nodes must agree and verify their checksums, and
-//!    both checkers examine the epoch's history. The history is then dropped, which bounds the memory. The sessions'
-//!    bookmarks, the used values and the last state carry over, so the guarantees hold across epochs.
+//! 3. At the end of an epoch all faults are undone and the clients pause. All nodes must agree and verify their checksums, and both
+//!    checkers examine the epoch's history. The history is then dropped, which bounds the memory. The sessions' bookmarks, the used
+//!    values and the last state carry over, so the guarantees hold across epochs.
 //! 4. Every two seconds a thread samples the memory, open files and threads of each process, and the size of its files
 //!    (`samples`). The report has the best-fitting line, and the medians of the first and the last quarter.
 //!
-//! A process that was watched warm for a quarter of an hour has *grown* if the last median exceeds the first by more than a
-//! tenth and 8 MiB, or 8 files or threads. A voter takes long to become warm: it fills the log's cache, the recent
-//! transactions for replicas, and the table of 15 minutes' requests. Its disk space goes up and down with its log.
+//! A process that was sampled for 15 minutes after its warm-up has *grown* if the last median exceeds the first by more than a tenth
+//! and 8 MiB, or 8 files or threads. A voter takes long to become warm: it fills the log's cache, the recent transactions for
+//! replicas, and the table of 15 minutes' requests. Its disk space goes up and down with its log.
 //!
 //! The seed picks one voter and one replica to be *long-lived*. They suffer the other faults, but are never killed or
 //! restarted, so that some processes are as old as the run.
@@ -46,7 +46,7 @@ const LAYOUT: Layout = Layout {
     replicas: 3,
     relays: true,
 };
-/// The clients. Their rest leaves time for the nodes on a small machine.
+/// The clients. Their pauses leave CPU time for the nodes on a small machine.
 const LOAD: Load = Load {
     writers: 8,
     sessions: 16,
@@ -54,28 +54,28 @@ const LOAD: Load = Load {
     transactors: 0,
     rest: Duration::from_millis(150),
 };
-/// The first number of the streams that say which faults there are; smaller than the clients'.
+/// The number of the random stream that chooses faults. The clients use higher numbers.
 const FAULT_STREAM: u64 = 1;
 
-/// What is wanted.
+/// The settings of a soak test.
 #[derive(Clone, Debug)]
 pub struct Soak {
     /// The node program.
     pub program: String,
-    /// Where all choices come from.
+    /// The seed of all random choices.
     pub seed: Seed,
-    /// How long, not counting what begins before it is over.
+    /// How long to run. Work that has begun by then is still finished.
     pub duration: Duration,
     /// Length of an epoch, without its check.
     pub epoch: Duration,
-    /// How long a process has run before what it takes of the machine is taken for its habit.
+    /// A process's resource use is ignored for this long after it starts.
     pub warm_up: Duration,
     /// A sabotage point to set on all nodes. The soak must then find a violation.
     pub saboteur: Option<&'static str>,
 }
 
 impl Soak {
-    /// Runs it. `told` gets the report so far after every epoch, and last.
+    /// Runs the soak test. The callback gets the report after every epoch, and at the end.
     pub async fn run(self, told: impl Fn(&Report)) -> Report {
         let began = Instant::now();
         let report = Arc::new(Mutex::new(Report::of(&self)));
@@ -83,7 +83,7 @@ impl Soak {
         let work = {
             let report = Arc::clone(&report);
             let runtime = tokio::runtime::Handle::current();
-            // On a thread of its own, where a panic ends it and nothing else.
+            // Run on a separate thread, so that a panic can be caught and reported.
             tokio::task::spawn_blocking(move || runtime.block_on(self.work(began, report, sender)))
         };
         while let Some(()) = epochs.recv().await {
@@ -132,7 +132,7 @@ impl Soak {
                 report.measured(&samples);
                 report.conclude(began.elapsed());
             }
-            // Whoever listens has gone only when the run has.
+            // Sending fails only if the run was dropped.
             let _ = epochs.send(()).await;
             if self.saboteur.is_some() && !report.lock().sound() {
                 break;

@@ -1,4 +1,4 @@
-//! The `sqlite3` program, as a second opinion.
+//! The `sqlite3` program, as a reference to compare results with.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,7 +12,7 @@ pub fn available() -> bool {
     tidemark_skip::is_installed("sqlite3")
 }
 
-/// The program on a database file, which ends at the first failure.
+/// Starts `sqlite3` on a database file. It exits at the first error.
 fn start(database: &Path, options: &[&str]) -> Child {
     Command::new("sqlite3")
         .args(["-batch", "-bail"])
@@ -50,7 +50,7 @@ pub fn rows(database: &Path, sql: &str) -> Vec<Value> {
     serde_json::from_str(&printed).expect("sqlite3 -json prints JSON")
 }
 
-/// What comes between values and behind rows: nothing that a text here has.
+/// The value and row separators, which occur in no test data.
 const VALUE_END: char = '\u{1f}';
 const ROW_END: char = '\u{1e}';
 
@@ -70,8 +70,8 @@ pub fn values(database: &Path, sql: &str) -> Result<Vec<Vec<Sql>>, String> {
         ],
     );
     let mut input = process.stdin.take().expect("its input is piped");
-    // It ends at the first failure, and reads no further.
-    // The text of a schema ends where its statement does: a line end only where a comment might need one.
+    // `sqlite3` exits at the first error, so writing its input may fail.
+    // A newline would end up in the stored schema text, so add one only if it may be needed to end a comment.
     let end = if sql.contains("--") { "\n;" } else { ";" };
     let _ = input.write_all(format!("BEGIN;\n{sql}{end}COMMIT;\n").as_bytes());
     drop(input);
@@ -86,7 +86,7 @@ pub fn values(database: &Path, sql: &str) -> Result<Vec<Vec<Sql>>, String> {
         .collect())
 }
 
-/// A value as the program quotes it.
+/// Parses a value in `sqlite3`'s quote mode.
 fn value(text: &str) -> Sql {
     let inside = |prefix: &str| text.strip_prefix(prefix)?.strip_suffix('\'');
     if text == "NULL" {

@@ -21,40 +21,40 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// Most bytes of the head of an answer.
+/// The maximum size of a response's headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Most bytes of a frame: more than the stream's largest message.
 const FRAME_BYTES_MAX: usize = 512 << 20;
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Messages that may come once more.
+/// How many recent messages are kept for replay.
 const REMEMBERED_MAX: usize = 16;
-/// Frames of data in the WebSocket protocol, whole.
+/// The first byte of an unfragmented binary WebSocket frame.
 const WHOLE_BINARY: u8 = 0x82;
 
 /// What is done to a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Disruption {
-    /// It comes after the next one.
+    /// The message is delivered after the next one.
     Swap,
-    /// It comes twice.
+    /// The message is delivered twice.
     Double,
-    /// One that came before comes once more, after it.
+    /// A recent message is delivered again after this one.
     Replay,
 }
 
-/// How many messages came otherwise than they were sent.
+/// The counts of disrupted messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Disruptions {
-    /// After the next one.
+    /// Messages delivered after their successor.
     pub swapped: u64,
-    /// Twice.
+    /// Messages delivered twice in a row.
     pub doubled: u64,
-    /// Once more, later.
+    /// Messages delivered again later.
     pub replayed: u64,
 }
 
-/// A running link. Dropping it closes its connections and its listener.
+/// A running proxy. Dropping it closes its connections and its listener.
 #[derive(Debug)]
 pub struct StreamProxy {
     address: SocketAddr,
@@ -78,14 +78,14 @@ struct Shared {
 struct Orders {
     /// Connections with a number below this are broken.
     severed_below: u64,
-    /// Connections with a number below this let nothing pass.
+    /// Connections with a number below this are paused.
     held_below: u64,
     /// Chance of each message to be disrupted.
     chance: f64,
 }
 
 impl StreamProxy {
-    /// Passes everything on to `target`, unchanged at first. `seed` makes the choices.
+    /// Starts a proxy to `target`, without disruptions at first. `seed` drives its random choices.
     pub async fn start(target: SocketAddr, seed: u64) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
@@ -107,19 +107,19 @@ impl StreamProxy {
         })
     }
 
-    /// Where it listens.
+    /// The proxy's listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// From now on each message of a stream is disrupted by this chance.
+    /// Sets the probability that a stream's message is disrupted.
     pub fn disrupt(&self, chance: f64) {
         self.shared
             .orders
             .send_modify(|orders| orders.chance = chance);
     }
 
-    /// Breaks every connection there is.
+    /// Closes all current connections.
     pub fn sever(&self) {
         let next = self.shared.accepted.load(Ordering::Relaxed);
         self.shared
@@ -127,7 +127,7 @@ impl StreamProxy {
             .send_modify(|orders| orders.severed_below = next);
     }
 
-    /// Every connection there is lets nothing pass until [`StreamProxy::release`]; newer ones do.
+    /// Pauses all current connections until [`StreamProxy::release`]. New connections are not affected.
     pub fn hold(&self) {
         let next = self.shared.accepted.load(Ordering::Relaxed);
         self.shared
@@ -135,14 +135,14 @@ impl StreamProxy {
             .send_modify(|orders| orders.held_below = next);
     }
 
-    /// What was held passes, late.
+    /// Resumes the paused connections, which deliver their data late.
     pub fn release(&self) {
         self.shared
             .orders
             .send_modify(|orders| orders.held_below = 0);
     }
 
-    /// How many streams came about so far.
+    /// How many WebSocket streams were opened so far.
     pub fn streams(&self) -> u64 {
         self.shared.streams.load(Ordering::Relaxed)
     }
@@ -196,7 +196,7 @@ struct Connection {
 }
 
 impl Connection {
-    /// Carries both directions until either ends: half-open connections are nothing that nodes use.
+    /// Forwards both directions until either ends. Nodes do not use half-open connections.
     async fn run(self, from: TcpStream) {
         let mut orders = self.orders.clone();
         let severed = orders.wait_for(|orders| self.number < orders.severed_below);
@@ -211,7 +211,7 @@ impl Connection {
                 ended = self.clone().answers(to_read, from_write) => ended,
             }
         };
-        // How a connection ends is for its two ends to check.
+        // Ignore errors: the nodes at both ends handle a closed connection.
         tokio::select! {
             _ = severed => {}
             _ = carried => {}
@@ -221,7 +221,7 @@ impl Connection {
     /// Waits while the connection is held.
     async fn pass(&mut self) {
         let number = self.number;
-        // An error means that the link is gone, and this task with it.
+        // An error means that the proxy was dropped, which also aborts this task.
         let _ = self
             .orders
             .wait_for(|orders| number >= orders.held_below)
@@ -244,7 +244,7 @@ impl Connection {
         }
     }
 
-    /// What the source says: answers, or after the first of them the messages of a stream.
+    /// Forwards from the source to the replica: HTTP responses, or WebSocket messages after an upgrade.
     async fn answers(
         mut self,
         mut source: OwnedReadHalf,
@@ -281,7 +281,7 @@ impl Connection {
     ) -> io::Result<()> {
         let seed = self.shared.seed ^ self.number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut random = fastrand::Rng::with_seed(seed);
-        // One that is to come after the next.
+        // A frame that is held back until after the next one.
         let mut kept = None;
         let mut passed = VecDeque::new();
         loop {

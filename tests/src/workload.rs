@@ -1,7 +1,7 @@
 //! Clients that use a cell and record every answer.
 //!
-//! - *Writers* insert values. Half of them use all nodes, as an application would. The others pick one node for each attempt.
-//!   A writer retries a write in doubt under its id, or gives up and leaves it in doubt.
+//! - *Writers* insert values. Half of them use all nodes, as an application would. The others pick one node for each attempt. A
+//!   writer retries a write with an unknown outcome under the same request id, or gives up.
 //! - *Sessions* write and read at random nodes, each request with the newest bookmark so far.
 //! - *Transactors* run interactive transactions as libSQL's clients do, each step at a random node.
 //! - *Readers* have no session. Half of them accept any state, and half ask for the newest.
@@ -39,15 +39,15 @@ mod writer;
 pub(crate) use table::Table;
 use worker::Worker;
 
-/// The database of a history.
+/// The database whose reads and writes are recorded and checked.
 pub(crate) const DATABASE: &str = "history";
 /// Most violations that are shown.
 const SHOWN_MAX: usize = 20;
 /// How long a request at one node may take, the client's own retries included.
 const ONE_NODE_DEADLINE: Duration = Duration::from_secs(3);
-/// The first client's stream of choices; smaller numbers are the test's.
+/// The number of the first client's random stream. Lower numbers are reserved for the test.
 const STREAMS_FROM: u64 = 1000;
-/// More than there are clients.
+/// The random streams reserved for each epoch. It must exceed the number of clients.
 const STREAMS_PER_EPOCH: u64 = 10_000;
 
 /// How many clients, and how fast.
@@ -59,9 +59,9 @@ pub struct Load {
     pub sessions: u32,
     /// Readers outside sessions.
     pub readers: u32,
-    /// Transactors. Some of them forget what they began, and all writers wait for them.
+    /// Clients that run interactive transactions. They abandon some, which blocks all writers for a while.
     pub transactors: u32,
-    /// What each rests between two requests, on average.
+    /// A client's average pause between requests.
     pub rest: Duration,
 }
 
@@ -77,26 +77,25 @@ impl Default for Load {
     }
 }
 
-/// One history of several that the same clients write, each in a table of its own, so that what was checked can be
-/// forgotten.
+/// One part of a long run, with its own table and history, so that both can be discarded once they are checked.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Epoch {
-    /// From 0.
+    /// The epoch's number, from 0.
     pub number: u32,
     /// Each client's state from the previous epoch, by its number. A client without one starts afresh.
     pub carried: Vec<Carried>,
 }
 
-/// What a client brings along.
+/// The state that a client keeps from one epoch to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Carried {
-    /// Values that it has tried to write. None of them is written again.
+    /// How many values the client has used. None is reused.
     pub written: u64,
-    /// How far its session has come.
+    /// The newest bookmark of the client's session.
     pub newest: Option<Bookmark>,
 }
 
-/// Clients at work. Dropping it ends them.
+/// Running clients. Dropping this stops them.
 #[derive(Debug)]
 pub struct Workload {
     recorder: Arc<Recorder>,
@@ -109,8 +108,7 @@ impl Workload {
     /// The name of its database.
     pub const DATABASE: &str = DATABASE;
 
-    /// Makes the table and sets the clients to work. Half the writers, the sessions and the readers speak to
-    /// one node at a time and hear of every fault.
+    /// Creates the table and starts the clients. Sessions, readers and half the writers do not fail over, so they see every fault.
     pub async fn start(cell: &Cell, seed: Seed, load: Load) -> Self {
         let leader = cell.leader().await;
         let api = cell.voters[leader].api();
@@ -124,7 +122,7 @@ impl Workload {
         Self::at_within(nodes, seed, load, None).await
     }
 
-    /// Like [`Workload::at`], with the longest deadline. A request that fails then has not merely met a slow machine.
+    /// Like [`Workload::at`], with the maximum deadline, so that a slow machine does not fail requests.
     pub async fn patient_at(nodes: &[&Node], seed: Seed, load: Load) -> Self {
         Self::at_within(nodes, seed, load, Some(DEADLINE_MAX)).await
     }
@@ -136,7 +134,7 @@ impl Workload {
         deadline: Option<Duration>,
     ) -> Self {
         create_tables(&nodes[0].api()).await;
-        // A copy that is a moment behind lacks the table.
+        // Wait for all nodes, because a lagging copy would lack the table.
         for node in nodes {
             wait::soon("all nodes have the table", async || {
                 let read = node.api().query(DATABASE, &Table::of(0).all);
@@ -237,7 +235,7 @@ impl Workload {
         }
     }
 
-    /// Takes note of what the test does to the cluster, by the place of the leader if it hits that one.
+    /// Records a fault. `leader` is the leader's index, if the fault hits it.
     pub fn fault(&self, leader: Option<usize>) {
         self.recorder.fault(leader.map(Cell::voter_id));
     }
@@ -291,7 +289,7 @@ impl Workload {
         (checks, check_values(&history, &rows))
     }
 
-    /// Writes acknowledged so far, and how long it has been going on.
+    /// The number of acknowledged writes, and the time since the workload started.
     pub fn acknowledged(&self) -> (usize, Duration) {
         (self.recorder.acknowledged(), self.recorder.now())
     }
@@ -301,7 +299,7 @@ impl Workload {
         self.clients.try_join_next().is_some()
     }
 
-    /// Lets every client finish what it is at; returns the record.
+    /// Stops the clients after their current requests, and returns the history.
     pub async fn stop(self) -> History {
         self.end().await.0
     }
@@ -321,8 +319,7 @@ impl Workload {
         (self.recorder.take(), next)
     }
 
-    /// Stops the clients, waits until all nodes agree and have verified their content, and panics if the
-    /// record contradicts it.
+    /// Stops the clients, waits until all nodes agree and have verified their content, and panics if the history contradicts that content.
     pub async fn check(self, cell: &Cell, deadline: Duration) -> Summary {
         let epoch = self.epoch;
         let history = self.stop().await;
@@ -335,7 +332,7 @@ impl Workload {
         summary
     }
 
-    /// Like [`Workload::check`], for several cells. Returns the record.
+    /// Like [`Workload::check`], for several cells. Returns the history.
     pub async fn check_cells(self, cells: &Cells) -> History {
         let history = self.stop().await;
         eprintln!("{}", Summary::of(&history));
@@ -354,7 +351,7 @@ impl Workload {
 }
 
 async fn create_tables(api: &Api) {
-    // The padding makes the database large enough for stored hashes.
+    // The padding makes the database large enough that nodes store its page hashes.
     let padding = "CREATE TABLE IF NOT EXISTS padding AS SELECT zeroblob(270000) AS bytes";
     let create = format!("{}; {padding}", Table::of(0).create);
     api.query(DATABASE, &create).ok().await;
@@ -369,7 +366,7 @@ pub(crate) async fn agreed_rows(nodes: &[&Node], epoch: u32) -> Vec<Entry> {
     rows
 }
 
-/// Panics if the record contradicts what is there in the end.
+/// Panics if the history contradicts the final rows.
 pub(crate) fn assert_sound(history: &History, rows: &[Entry]) {
     let told = check(history, rows).into_iter().map(|one| one.to_string());
     let values = check_values(history, rows).into_iter();

@@ -10,7 +10,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use serde::{Deserialize, Serialize, Serializer};
 use tidemark_server::config::Secret;
 
-/// This variable names another file. If it is empty, no saved connection is used.
+/// The environment variable that overrides the file's path. If it is empty, no saved connection is used.
 const FILE_VARIABLE: &str = "TIDEMARK_CONNECTION_FILE";
 
 static DEFAULT_FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
@@ -26,7 +26,7 @@ pub fn use_configuration_folder() {
     });
 }
 
-/// The nodes of a cluster, and how to be let in.
+/// The URLs of a cluster's nodes, and the credentials for them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct SavedConnection {
@@ -34,7 +34,7 @@ pub(crate) struct SavedConnection {
     #[serde(serialize_with = "reveal", skip_serializing_if = "Option::is_none")]
     pub(super) token: Option<Secret>,
     pub(super) tls_ca: Option<PathBuf>,
-    /// Those of the URLs that are of one cell's voters.
+    /// The subset of `urls` that belong to one cell's voters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) voters: Vec<String>,
 }
@@ -66,7 +66,7 @@ impl SavedConnection {
     }
 
     fn read(path: &Path) -> anyhow::Result<Option<Self>> {
-        // This includes another user's home, which a service may have inherited.
+        // `exists` is also false in another user's home directory, which a service may have inherited.
         if !path.exists() {
             return Ok(None);
         }
@@ -76,7 +76,7 @@ impl SavedConnection {
             is_private,
             "other users have access to it: run chmod 600 on it"
         );
-        // The parser's error would quote the token.
+        // Discard the parser's error, which would quote the token.
         let saved = toml::from_str::<Self>(&std::io::read_to_string(file)?).ok();
         let saved = saved.filter(|saved| !saved.urls.is_empty());
         saved
@@ -84,7 +84,7 @@ impl SavedConnection {
             .context("it is malformed: run `tidemark logout`, and log in again")
     }
 
-    /// Replaces the file in one step.
+    /// Replaces the file atomically.
     pub(crate) fn write(&self, path: &Path) -> anyhow::Result<()> {
         ensure!(!path.exists() || path.is_file(), "it is not a regular file");
         let folder = path.parent().context("it has no folder")?;

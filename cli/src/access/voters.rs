@@ -1,6 +1,6 @@
 //! Keeps the voters in a saved connection current, so that it survives their replacement.
 //!
-//! Only a saved voter is asked for the others. It has the token already, so the token goes to nobody whom it could not reach before.
+//! The list of voters is only fetched from a saved voter, which is trusted with the token already.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ impl Access {
 }
 
 impl SavedConnection {
-    /// Notes which of its URLs are those of this cell's voters. The URL of a proxy or a replica is never replaced.
+    /// Records which saved URLs belong to this cell's voters. The URL of a proxy or a replica is never replaced.
     pub(crate) fn mark_voters(&mut self, cell: &CellStatus) {
         let saved = urls_of(cell).filter(|url| self.is_for(url));
         self.voters = saved.map(str::to_owned).collect();

@@ -1,4 +1,4 @@
-//! `tidemark audit`: who did what, and was refused what, at one node or at several.
+//! `tidemark audit` prints the audit trail of one or more nodes: who did what, and what was refused.
 
 use std::io::Write as _;
 

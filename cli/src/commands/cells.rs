@@ -18,10 +18,10 @@ use crate::output::{blank_table, fitted};
 use crate::progress::{Progress, during};
 use crate::terminal;
 
-/// The pause between two tries, or two rounds of a drain.
+/// The delay between retries, and between the rounds of a drain.
 const PAUSE: Duration = Duration::from_millis(100);
 const CONNECT_WAIT: Duration = Duration::from_secs(2);
-/// How long a request is repeated after its first failure. An election takes less.
+/// How long a request is retried after its first failure. This is longer than an election.
 const RETRY_WAIT: Duration = Duration::from_secs(10);
 
 /// What to do with the cells.
@@ -242,7 +242,7 @@ async fn drain(voters: &Voters, mut round: Drain) -> anyhow::Result<()> {
     )?)
 }
 
-/// Warns of the cells without a backup to which a drain may move databases, unless no cell has one.
+/// Warns if a drain may move databases to a cell without a backup, unless no cell has a backup.
 async fn warn_without_backup(voters: &Voters, drain: &Drain) -> anyhow::Result<()> {
     let cells: Vec<CellSummary> =
         during("waiting for the cells", voters.ask(&Operation::List)).await?;

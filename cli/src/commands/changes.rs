@@ -1,9 +1,9 @@
 //! `tidemark changes` prints the changes of a database as JSON lines, or posts them to a webhook.
 //!
-//! Invariant: the cursor file never leads the output. A crash can repeat changes, and cannot lose one. A signal ends the command
-//! between two messages, with the cursor saved.
+//! Invariant: the cursor file is never ahead of the output. A crash can repeat changes, and cannot lose one. A signal ends the
+//! command between two messages, with the cursor saved.
 //!
-//! Before a post, the file gets all that decides its content: the state of a snapshot, the end of a net change, and the size. So
+//! Before a post, everything that determines its content is saved: the state of a snapshot, the end of a net change, and the size. So
 //! the next run repeats that post exactly, under the same id.
 
 mod cursor_file;
@@ -32,10 +32,10 @@ use super::transfer::Target;
 use crate::moment;
 use crate::terminal::note;
 
-/// The shortest time between two saves of the cursor of printed lines. A sync for each line could not keep up with a database.
+/// The minimum interval between cursor saves when printing. An fsync for each line would be too slow.
 const SAVE_EVERY: Duration = Duration::from_millis(200);
 
-/// A change as the node wrote it.
+/// A change as unparsed JSON from the node.
 type RawChange = Box<RawValue>;
 
 /// The arguments of `tidemark changes`.
@@ -77,7 +77,7 @@ pub(crate) struct Args {
 
 fn parse_since(text: &str) -> anyhow::Result<Since> {
     Ok(match text.trim().parse()? {
-        // A time without an offset is local here.
+        // Parse again, so that a time without a UTC offset means local time.
         Since::Moment(_) => moment::parse(text)?.into(),
         since @ (Since::Now | Since::Snapshot | Since::Cursor(_)) => since,
     })
@@ -98,7 +98,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
         part_bytes: args.post.is_some().then_some(args.post_size.0),
         later_part_bytes: None,
     };
-    // A smaller --post-size wins, because the receiver may never take the last post.
+    // Repeat the last post at its old size, unless --post-size is smaller: the receiver may never accept the old size.
     let last_size = consumer.file.as_ref().and_then(CursorFile::post_size);
     if let Some(bytes) = last_size.filter(|bytes| Some(*bytes) < consumer.part_bytes) {
         consumer.later_part_bytes = consumer.part_bytes.replace(bytes);
@@ -115,7 +115,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     };
     let cause = outcome.as_ref().err().and_then(|it| it.downcast_ref());
     if cause.map(std::io::Error::kind) == Some(ErrorKind::BrokenPipe) {
-        // Without a cursor file, the reader has just seen enough.
+        // Without a cursor file, a closed pipe (as with `| head`) is not an error.
         ensure!(
             consumer.file.is_none(),
             "the reader closed the pipe; the cursor file may be past lines that it did not handle"
@@ -128,14 +128,14 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
 struct Consumer {
     webhook: Option<Webhook>,
     file: Option<CursorFile>,
-    /// The cursor of the last output, if the file lacks it.
+    /// The cursor of the last output, if it is not saved yet.
     unsaved: Option<Cursor>,
-    /// The end of the net change that was begun last.
+    /// The bookmark at which the most recent net change (`--net`) ends.
     net_end: Option<Bookmark>,
     save_at: Instant,
-    /// The size of a post.
+    /// The size limit of a webhook post.
     part_bytes: Option<u64>,
-    /// The size after the first transaction, if that is cut with the last run's smaller size.
+    /// The limit to switch to after the first transaction, if that one is split by the last run's smaller limit.
     later_part_bytes: Option<u64>,
 }
 
@@ -145,7 +145,7 @@ impl Consumer {
             lines::end_cut_line().context("write to standard output")?;
         }
         let source = Source::connect(args).await?;
-        // An interrupted net change must reach its own end first. `--until now` is a later one by now.
+        // First finish an interrupted net change up to its saved end. `--until now` would name a later state.
         self.net_end = self.file.as_ref().and_then(CursorFile::net_end);
         if let (Some(end), Some(cursor)) = (self.net_end, self.saved()) {
             let range = Range {
@@ -182,7 +182,7 @@ impl Consumer {
         self.file.as_ref()?.cursor()
     }
 
-    /// Sends a snapshot of the tables that the saved cursor has not followed, in the cursor's state.
+    /// Sends a snapshot, as of the saved cursor, of the tables that were added to `--tables` since the last run.
     async fn add_tables(
         &mut self,
         source: &Source<'_>,
@@ -201,7 +201,7 @@ impl Consumer {
             return Ok(());
         }
         let added = Tables::new(names).context("the added tables: add fewer at a time")?;
-        // Another count than that of an interrupted snapshot of these tables cannot be continued.
+        // A cursor in mid-message can only be resumed if it is in a snapshot of exactly these tables.
         ensure!(
             cursor.inside.is_none() || source.is_in_snapshot_of(cursor, &added),
             "cannot add the tables {added} while the saved cursor is inside a transaction or a snapshot: \
@@ -235,7 +235,7 @@ impl Consumer {
             if self.webhook.is_some() || self.save_at <= Instant::now() {
                 self.save()?;
             }
-            // Lets a signal in, even if messages are always ready.
+            // Yield, so that a stop signal is handled even if messages are always ready.
             tokio::task::yield_now().await;
             let event = tokio::select! {
                 event = stream.next() => event,

@@ -103,7 +103,7 @@ fn backup_url(text: &str) -> Result<String, String> {
     }
 }
 
-/// A name or an address without a port.
+/// Parses a host name or an IP address without a port.
 fn host(text: &str) -> Result<String, String> {
     let text = text.trim();
     if text.parse::<IpAddr>().is_ok() {
@@ -230,7 +230,7 @@ fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
     };
     folder.add_names(names)?;
     if is_new_cell {
-        // Ids are never used again, and the folder does not know all that were.
+        // Pick random node ids: an id must never be reused, and the folder does not record all past ones.
         let first_id = fastrand::u64(1 << 20..1 << 28) << 4 | 1;
         for (site, node) in new_cell(args, first_id, Some(first))? {
             folder.add(&site, &node, *valid)?;
@@ -274,7 +274,7 @@ fn renew(args: &FolderArgs) -> anyhow::Result<String> {
     Ok(output)
 }
 
-/// Two nodes cannot have one folder, nor one address.
+/// Fails if two nodes would have the same folder, and so the same address.
 fn check_names<'p>(sites: impl Iterator<Item = &'p Site>) -> anyhow::Result<()> {
     let mut names = BTreeSet::new();
     for site in sites {

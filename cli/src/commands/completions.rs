@@ -20,7 +20,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    // The generator would offer hidden commands too, and it panics if it cannot write.
+    // Filter out hidden commands, which the generator would offer. Use a buffer, because it panics on a write error.
     let all = help::command();
     let shown = all.get_subcommands().filter(|it| !it.is_hide_set());
     let mut program = clap::Command::new("tidemark")

@@ -1,4 +1,4 @@
-//! `tidemark convert`: the process in which a node converts a file. [`tidemark_protocol::convert`] says how it is asked.
+//! `tidemark convert`: the child process in which a node converts a file. [`tidemark_protocol::convert`] has its interface.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,9 +8,9 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use tidemark_convert::{Table, from_sql, to_sql};
 use tidemark_protocol::convert::{Conversion, Converted, INPUT, JOB, Job, OUTPUT};
 
-/// Memory of the one statement that runs.
+/// The memory limit of a statement. Only one runs at a time.
 const STATEMENT_BYTES_MAX: usize = 128 << 20;
-/// The number of line origins that the node receives, at most. It holds them in memory.
+/// The limit on origins (from SQL line to input line) returned to the node, which holds them in memory.
 const ORIGINS_MAX: usize = 200_000;
 
 /// Returns the path of this program, which a node starts to convert a file.
@@ -18,7 +18,7 @@ pub(crate) fn program() -> Option<PathBuf> {
     tidemark_host::os::running_program()
 }
 
-/// Does the job in the working directory.
+/// Runs the conversion that the job file in the working directory describes.
 pub(crate) fn run() -> anyhow::Result<()> {
     let job = fs::read(JOB).with_context(|| format!("read {JOB}"))?;
     let job: Job = serde_json::from_slice(&job)?;
@@ -55,7 +55,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(serde_json::to_writer(std::io::stdout(), &converted)?)
 }
 
-/// Keeps this process from taking the node's disk or memory.
+/// Keeps this process from exhausting the node's disk or memory.
 fn confine(file_bytes_max: u64) {
     for (resource, max) in [(Resource::Fsize, file_bytes_max), (Resource::Core, 0)] {
         let (current, maximum) = (Some(max), Some(max));

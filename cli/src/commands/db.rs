@@ -1,4 +1,4 @@
-//! `tidemark db` manages databases. Results go to standard output, and questions to standard error.
+//! `tidemark db` manages databases. Results go to standard output, and prompts to standard error.
 
 mod backups;
 mod display;
@@ -27,7 +27,7 @@ use crate::progress::during;
 use crate::terminal::note;
 use crate::{moment, terminal};
 
-/// How long a request may take, unless it goes through a whole database.
+/// The timeout of a request, except for those that process a whole database.
 const ANSWER_WAIT: Duration = Duration::from_secs(30);
 
 /// The number of transactions that a history shows by default.
@@ -156,7 +156,7 @@ struct HistoryArgs {
     limit: u16,
 }
 
-/// What all subcommands work with.
+/// The client and options that all `db` subcommands share.
 struct Databases {
     client: Client,
     nodes: NodeArgs,
@@ -338,7 +338,7 @@ impl Databases {
         Ok(())
     }
 
-    /// Asks the user at a terminal, and fails unless the answer is yes. A script is not asked.
+    /// Prompts for confirmation, and fails unless the answer is yes. Skipped if standard input is not a terminal.
     async fn confirm(&self, action: &str) -> anyhow::Result<()> {
         if !io::stdin().is_terminal() {
             return Ok(());
@@ -356,7 +356,7 @@ impl Databases {
             false => writeln!(out, "{text}"),
         };
         match written {
-            // The reader of the pipe has seen enough.
+            // A closed pipe (as with `| head`) is not an error.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             written => Ok(written?),
         }
@@ -391,7 +391,7 @@ pub(crate) async fn find_database(
             several => bail!("say which database: {}", named(several)),
         };
     };
-    // A token that may only administer a database finds it in the list.
+    // Fall back to the list of databases, which also works for a token with only the administer right.
     let error = match client.describe_database(name).await {
         Err(error)
             if matches!(

@@ -1,8 +1,8 @@
-//! `tidemark dev`: a primary and replicas an ocean apart, in one process.
+//! `tidemark dev`: a primary and replicas with emulated WAN latency, in one process.
 //!
-//! Nothing is simulated but the distance: every node has its own directory, listener and sockets, and
-//! between each replica and the primary lies a [`Relay`] with the delay of a long way. The data stays
-//! in the directory between runs. With `--cells` each region has a cell instead of a replica.
+//! Nothing is simulated but the distance: every node has its own directory, listener and sockets, and between each replica and the
+//! primary lies a [`Relay`] that adds the latency. The data stays in the directory between runs. With `--cells` each region has a
+//! cell instead of a replica.
 #![allow(clippy::print_stdout)]
 
 mod cells;
@@ -35,9 +35,9 @@ use self::wan::{WAN_DEFAULT, Wan};
 const DATA_DEFAULT: &str = "tidemark-dev";
 /// The default log filter. A new user should see the commands to try, not log lines.
 const LOG_DEFAULT: &str = "warn";
-/// Time for the nodes to get ready and the replicas to have the sample.
+/// The timeout for the nodes to become ready, and for the replicas to receive the sample database.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
-/// How often a replica is asked whether it has the sample.
+/// How often a replica is polled for the sample database.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
 /// The arguments of `tidemark dev`.
@@ -87,7 +87,7 @@ impl Default for Args {
     }
 }
 
-/// A node of the cluster, for the lines that are printed.
+/// The region, address and latency of a node of the dev cluster.
 struct Site {
     region: Region,
     address: SocketAddr,
@@ -105,7 +105,7 @@ impl Site {
         Ok(client.deadline(READY_DEADLINE).build()?)
     }
 
-    /// Starts a relay for the way to another node, and returns its URL. All ways lead through the primary's region.
+    /// Starts a relay to another node, and returns its URL. Its delay is that of a route through the primary's region.
     async fn way_to(&self, other: &Self, relays: &mut Vec<Relay>) -> anyhow::Result<String> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let link = Link::with_delay(self.delay + other.delay);
@@ -138,7 +138,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     } = cluster;
 
     let greet = async {
-        // Once a node answers, no other dev cluster runs in this directory.
+        // A node that responds holds its directory's lock, so no other dev cluster is using the control socket.
         sites[0].client()?.node_status().await?;
         let listener = control::listen(&args.data);
         if cfg!(debug_assertions) {
@@ -191,7 +191,7 @@ impl Cluster {
             let port = port.context("the replicas' ports exceed 65535")?;
             Ok::<_, anyhow::Error>(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
         };
-        // All ports first: nothing has been written when one of them is taken.
+        // Bind all ports first, so that nothing is written if one is in use.
         let mut listeners = Vec::new();
         for number in 0..=replicas.len() {
             listeners.push(listen(at(number)?).await?);
@@ -244,7 +244,7 @@ impl Cluster {
             };
             let mut role = Role::Primary;
             if args.cells {
-                // This is another cluster than the one with replicas.
+                // `--cells` is a separate cluster from the one with replicas, so it has its own directories.
                 config.data = args.data.join(format!("cell_{folder}"));
                 cells::connect(&mut config, site, &sites, &mut relays).await?;
             } else if number > 0 {
@@ -364,7 +364,7 @@ fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
     text
 }
 
-/// How this program was called, so that the lines can be copied.
+/// Returns the name that this program was invoked by, so that printed commands can be pasted.
 fn program() -> String {
     std::env::args()
         .next()

@@ -1,4 +1,4 @@
-//! Finds all nodes of a cluster, for commands that must ask each of them.
+//! Finds all nodes of a cluster, for commands that must send a request to each.
 
 use std::fmt;
 
@@ -9,18 +9,18 @@ use tidemark_protocol::cluster::{ClusterMap, KnownReplica, Unlisted, UnlistedCau
 
 use crate::access::{NodeArgs, Nodes, explain};
 
-/// The map of the cluster, and the way to ask each node.
+/// The map of the cluster, and the credentials for requests to each of its nodes.
 pub(crate) struct EveryNode {
     pub(crate) map: ClusterMap,
     given: Nodes,
-    /// The node that gave the map.
+    /// The node that returned `map`.
     entry: NodeClient,
 }
 
-/// A node that is to be asked.
+/// A voter or a replica to send a request to.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
-    /// Its id, in hexadecimal.
+    /// The node's id, in hexadecimal.
     pub(crate) id: String,
     pub(crate) region: String,
     pub(crate) url: Option<String>,
@@ -33,7 +33,7 @@ impl fmt::Display for Node {
 }
 
 impl EveryNode {
-    /// Asks the given nodes for the map of the cluster, until one has it from a leader.
+    /// Requests the cluster map from the given nodes in turn, until one returns a map that it got from a leader.
     pub(crate) async fn find(args: &NodeArgs) -> anyhow::Result<Self> {
         let given = args.resolve()?;
         let mut failure = None;
@@ -72,8 +72,8 @@ impl EveryNode {
         known.context("list the replicas that are not connected")
     }
 
-    /// Returns the replicas that have connected at some time, and are not on the map. Also returns a sentence for each reason why
-    /// there may be still others. Unless `with_old_releases`, those that have not connected since the upgrade do not matter.
+    /// Returns the replicas that have connected before but are not on the cluster map, and the reasons why that list may be
+    /// incomplete. Replicas that have not connected since the upgrade to 0.3.0 are such a reason only if `with_old_releases`.
     pub(crate) async fn absent(&self, with_old_releases: bool) -> (Vec<Node>, Vec<String>) {
         let mut doubts = self.cells_away();
         let known = self.known_replicas().await.unwrap_or_else(|error| {
@@ -108,7 +108,7 @@ impl EveryNode {
         self.map.nodes.iter().any(|it| it.node.to_string() == id)
     }
 
-    /// Has the cluster forget a replica that has left. Returns whether it knew the replica.
+    /// Removes a departed replica from the cluster's list of known replicas. Returns whether it was listed.
     pub(crate) async fn forget(&self, node: NodeId) -> anyhow::Result<bool> {
         let id = node.to_string();
         ensure!(
@@ -128,7 +128,7 @@ impl EveryNode {
         Ok(is_known)
     }
 
-    /// Names each cell whose replicas are unknown, because it has no leader.
+    /// Returns a message for each cell that has no leader, and whose replicas are therefore unknown.
     fn cells_away(&self) -> Vec<String> {
         let away = self.map.cells.iter().filter(|it| it.away);
         away.map(|it| {
@@ -140,7 +140,7 @@ impl EveryNode {
         .collect()
     }
 
-    /// Asks one node. `answered_by` finds the node's id in the answer, because its URL may lead to another node.
+    /// Sends a request to one node. `answered_by` extracts the responder's id, to detect a URL that leads to another node.
     pub(crate) async fn ask<T>(
         &self,
         node: &Node,
@@ -168,7 +168,8 @@ impl EveryNode {
     }
 }
 
-/// The operator's confirmation is trusted. So this lists what is on record: a replica may run and still not connect.
+/// Explains that a cell may have unrecorded replicas. It lists the recorded ones, because `--forget` is taken on trust and a replica
+/// may be running without connecting.
 fn describe_unlisted(
     Unlisted { cell, cause }: Unlisted,
     id: &str,

@@ -11,7 +11,7 @@ use tidemark_server::config::LISTEN_DEFAULT;
 
 use crate::access::TrustArgs;
 
-/// Bytes of a refusal that are shown.
+/// How many bytes of an error response are shown.
 const SHOWN_BYTES_MAX: usize = 300;
 
 /// Whom to look at.
@@ -48,7 +48,7 @@ impl Args {
         }
     }
 
-    /// Returns the URL that is asked, for messages.
+    /// Returns the URL of the health check, for messages.
     fn url(&self) -> String {
         self.base_url() + if self.alive { "/health" } else { "/ready" }
     }
@@ -56,12 +56,12 @@ impl Args {
 
 /// Runs the command. Fails if the node is not healthy.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    // A watchdog means the node on this machine, wherever its user has logged in. The saved connection only gives the
-    // authority of a URL that is named.
+    // Without `--url`, check the node on this machine, whatever `tidemark login` saved. The saved connection only supplies the CA
+    // certificate for an explicit URL.
     let named = args.url.as_slice();
     let access = match args.trust.nodes(named, None) {
         Ok(nodes) if !named.is_empty() => nodes.access,
-        // A broken file of the user's must not make a node look ill.
+        // A corrupt saved connection must not make a node look unhealthy.
         Ok(_) | Err(_) => args.trust.anonymous()?,
     };
     let builder = access.client(&args.base_url());

@@ -1,4 +1,4 @@
-//! `tidemark login` saves a connection, and `tidemark logout` forgets it.
+//! `tidemark login` saves a connection, and `tidemark logout` deletes it.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) async fn login(Args { named, mut nodes }: Args) -> anyhow::Result<()>
     }
     let (path, mut saved) = (SavedConnection::path()?, nodes.to_saved()?);
     let (urls, shown) = (saved.urls.join(", "), path.display());
-    // The token's file may be a pipe, which can be read only once.
+    // Use `saved` and not `nodes`: the token file may be a pipe, which can be read only once.
     let client = NodeArgs::from(saved.clone()).client(CHECK_WAIT)?;
     let checked = progress::during(format!("asking {urls}"), client.node_status()).await;
     let status = checked.with_context(|| format!("nothing was saved: ask {urls}"))?;

@@ -1,7 +1,7 @@
-//! Does one piece of work on every database whose name matches a pattern, and accounts for each of them.
+//! Does one piece of work on every database whose name matches a pattern, and records each outcome.
 //!
-//! The work runs in rounds. A round gives up on a cell once one of its databases does not answer, because each further one would
-//! take a whole deadline. Later rounds try what is left, until `--retry-for` has passed without any progress.
+//! The work runs in rounds. A round gives up on a cell once one of its databases does not answer, because each further one would wait
+//! for a full timeout. Later rounds try what is left, until `--retry-for` has passed without any progress.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -44,19 +44,19 @@ pub(crate) struct Matching {
     pub(crate) client: Client,
     pub(crate) pattern: NamePattern,
     args: MatchingArgs,
-    /// They are in the order of their names.
+    /// The matching databases, sorted by name.
     pub(crate) databases: Vec<MatchedDatabase>,
 }
 
-/// What became of the work on one database.
+/// The outcome of the work on one database.
 pub(crate) enum Outcome<T> {
     Done(T),
-    /// Trying again would not help. This has the error.
+    /// A permanent failure, with its message.
     Failed(String),
-    /// Trying again later may help. The work may have taken effect.
+    /// A failure that a retry may fix, with its message. The work may have taken effect.
     Unreachable(String),
     Deleted,
-    /// The command stopped before it.
+    /// The command stopped before it reached this database.
     NotTried,
 }
 
@@ -114,14 +114,14 @@ impl Matching {
         Ok(databases)
     }
 
-    /// Returns the same databases, for work that does not wait for those that are away.
+    /// Returns a copy that does not retry unreachable databases.
     pub(crate) fn without_retries(&self) -> Self {
         let mut hasty = self.clone();
         hasty.args.retry_for = Duration::ZERO;
         hasty
     }
 
-    /// Does `work` on these databases, perhaps several times on one. It begins no more once `failures_max` have failed.
+    /// Runs `work` on each database, with retries. Starts no new work once `failures_max` have failed.
     pub(crate) async fn each<T>(
         &self,
         databases: &[MatchedDatabase],
@@ -136,7 +136,7 @@ impl Matching {
         let (failures, mut progressed_at) = (Cell::new(0), Instant::now());
         loop {
             let silent = SilentCells::default();
-            // The result also says whether the database was asked.
+            // Returns the outcome, and whether `work` was called.
             let attempt = async |database: &MatchedDatabase| {
                 if failures.get() >= failures_max {
                     return (Outcome::NotTried, false);
@@ -167,22 +167,22 @@ impl Matching {
                     Outcome::Done(_) | Outcome::Failed(_) => progressed_at = Instant::now(),
                     Outcome::Deleted | Outcome::NotTried => {}
                 }
-                // An earlier round may have tried it.
+                // `NotTried` must not overwrite the outcome of an earlier round.
                 if !matches!(outcome, Outcome::NotTried) {
                     outcomes[at] = outcome;
                 }
             }
-            // They go last, so that one broken database does not keep the rest of its cell waiting.
+            // Retry the failed attempts last, so that one broken database does not block the rest of its cell.
             left.append(&mut asked_in_vain);
             self.mark_deleted(databases, &mut outcomes).await;
             left.retain(|at| matches!(outcomes[*at], Outcome::Unreachable(_)));
-            // The next round would probably wait as long as this one. It begins only if most of that fits.
+            // The next round would probably wait as long as this one. Start it only if half of that wait fits in `--retry-for`.
             if left.is_empty()
                 || failures.get() >= failures_max
                 || progressed_at.elapsed() + silent.longest_wait.get() / 2 >= self.args.retry_for
             {
                 let mut outcomes = Vec::from_iter(databases.iter().cloned().zip(outcomes));
-                // Their creation has failed, or another one has got the name.
+                // Omit databases that never came to exist: their creation failed, or another database got the name.
                 outcomes.retain(|(it, outcome)| {
                     !(it.is_being_created && matches!(outcome, Outcome::Deleted))
                 });
@@ -192,7 +192,7 @@ impl Matching {
         }
     }
 
-    /// Finds out which of the errors came from a deletion. If the home is away, they stay errors.
+    /// Changes the errors of databases that no longer exist to `Deleted`. They stay errors if the home cell is unreachable.
     async fn mark_deleted<T>(&self, databases: &[MatchedDatabase], outcomes: &mut [Outcome<T>]) {
         let is_error = |it: &Outcome<T>| matches!(it, Outcome::Failed(_) | Outcome::Unreachable(_));
         if !outcomes.iter().any(is_error) {
@@ -204,7 +204,7 @@ impl Matching {
         };
         let listed: HashSet<_> = listed.iter().map(|it| it.uuid).collect();
         for (database, outcome) in databases.iter().zip(outcomes) {
-            // A template need not match.
+            // A template need not match the pattern, so its absence from the list proves nothing.
             let is_gone = self.pattern.matches(&database.name) && !listed.contains(&database.uuid);
             if is_error(outcome) && is_gone {
                 *outcome = Outcome::Deleted;
@@ -229,7 +229,7 @@ impl SilentCells {
         waited: Duration,
     ) -> Outcome<T> {
         let text = format!("{error:#}").replace(&database.uuid.to_string(), "UUID");
-        // The home lists a database before its creation has ended, and for a moment after its deletion.
+        // Retry a missing database: the home cell lists one while it is being created, and briefly after its deletion.
         if is_missing(error) {
             return Outcome::Unreachable(text);
         }
@@ -237,7 +237,7 @@ impl SilentCells {
             return Outcome::Failed(text);
         }
         self.longest_wait.set(self.longest_wait.get().max(waited));
-        // One error stands for the cell, so that the report has one group for it.
+        // Use the cell's first error for all its databases, so that the report groups them.
         let mut errors = self.errors.borrow_mut();
         Outcome::Unreachable(errors.entry(database.cell).or_insert(text).clone())
     }
@@ -247,7 +247,7 @@ fn is_missing(error: &anyhow::Error) -> bool {
     failure_kinds(error).any(|kind| kind == FailureKind::NoDatabase)
 }
 
-/// Whether the error comes from a node or a cell that is busy or away.
+/// Whether the error comes from a node or a cell that is busy or unreachable.
 fn may_pass(error: &anyhow::Error) -> bool {
     let is_silent =
         |cause: &NodeError| matches!(cause, NodeError::Unanswered(_) | NodeError::Broken(_));
@@ -262,7 +262,7 @@ fn may_pass(error: &anyhow::Error) -> bool {
 }
 
 impl<T> Outcome<T> {
-    /// The word under which reports count it, unless the work is done.
+    /// Returns this outcome's label in reports, or `None` for `Done`.
     fn word(&self) -> Option<&'static str> {
         match self {
             Self::Done(_) => None,

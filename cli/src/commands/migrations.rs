@@ -35,7 +35,7 @@ use crate::terminal::note;
 use crate::{output, progress, terminal};
 
 const TABLE_DEFAULT: &str = "d1_migrations";
-/// How long a request may take. A migration has the time of an import instead.
+/// The timeout of a request. Running a migration has an import's timeout instead.
 const ANSWER_WAIT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args, Debug)]
@@ -187,7 +187,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             rollout,
             many,
         } => {
-            // What is wrong with the folder itself is reported below.
+            // An error in finding the folder is ignored here, and reported below.
             if !checks.skip_statements_check
                 && let Ok((folder, _)) = args.project.find(args.named())
                 && let Some(newest) = local::newest_statements(&folder)
@@ -244,7 +244,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 impl ProjectArgs {
-    /// An empty `--env` means the top level, but an empty variable leaves the choice to the files.
+    /// Returns wrangler's environment. An empty `--env` means the top level; an empty `CLOUDFLARE_ENV` defers to `.env` files.
     fn environment(&self) -> Option<&str> {
         let is_variable_empty = std::env::var_os(dotenv::VARIABLE).is_some_and(|it| it.is_empty());
         let environment = self.env.as_deref();
@@ -282,7 +282,7 @@ impl DatabaseArgs {
         self.name.is_none() && self.named() == variable.as_deref()
     }
 
-    /// Returns the pattern that stands in place of a database. `is_needed` says that a flag makes no sense without one.
+    /// Returns the database argument if it is a pattern. `is_needed` means that a given flag requires a pattern.
     fn pattern(&self, is_needed: bool) -> anyhow::Result<Option<NamePattern>> {
         let Some(text) = self.named().filter(|it| it.contains('*')) else {
             ensure!(
@@ -316,7 +316,7 @@ impl DatabaseArgs {
         words
     }
 
-    /// Finds the database and runs a command on it. It names the database first, and in any error.
+    /// Finds the database and runs `command` on it. The database's name is printed first, and added to any error.
     async fn run(
         &self,
         command: impl AsyncFnOnce(&Plan, &Ledger) -> anyhow::Result<()>,

@@ -26,9 +26,9 @@ use crate::terminal::{self, note};
 
 /// The first column of the rows. It has the name of the database that each came from.
 const DATABASE_COLUMN: &str = "database";
-/// All rows are held until the last database has answered. They may take so much memory.
+/// The memory limit for rows, which are all buffered until the last database has answered.
 const ROWS_BYTES_MAX: usize = 1 << 30;
-/// The command asks no further database once so many have failed. It would print nothing anyway.
+/// The command stops querying once this many databases have failed. It would print no rows anyway.
 const FAILURES_MAX: usize = 10;
 
 #[derive(clap::Args, Debug)]
@@ -87,7 +87,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             .database(database.uuid.to_string())
             .prepare(&*args.sql);
         let result = match query.raw().await {
-            // Another round would only repeat the slow query.
+            // Make the timeout a permanent error: a retry would only repeat the slow query.
             Err(error) if error.kind() == Some(FailureKind::Deadline) => bail!(
                 "the query did not end within {}: give it more time with --deadline, or add an index",
                 humantime::format_duration(args.deadline)
@@ -114,7 +114,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         check_json_keys(&rows.columns)?;
     }
     match print(&rows, &args) {
-        // The reader has all that it wants, as `head` does.
+        // A closed pipe (as with `| head`) is not an error.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         printed => Ok(printed?),
     }
@@ -132,7 +132,7 @@ fn check_select(sql: &str, what: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A table and CSV can have two columns of one name, but an object would lose one.
+/// Fails if two columns have the same name, because a JSON object would keep only one.
 fn check_json_keys(columns: &[String]) -> anyhow::Result<()> {
     for (at, name) in columns.iter().enumerate() {
         ensure!(
@@ -152,7 +152,7 @@ fn bytes_of(value: &Value) -> usize {
         }
 }
 
-/// Puts the rows of all databases together. Fails unless each has answered, with the columns that most have.
+/// Concatenates the rows of all databases. Fails unless all have answered, with the same columns.
 fn join(mut outcomes: Outcomes<RawResult>) -> anyhow::Result<Rows> {
     // SQLite ignores the case of a name.
     let key = |result: &RawResult| {
@@ -242,7 +242,7 @@ fn combine(Rows { columns, rows, .. }: Rows, sql: &str) -> anyhow::Result<Rows> 
     drop(script);
     let mut combined = Rows::default();
     match file.read(sql, &mut combined) {
-        // The path of the temporary file would tell the user nothing.
+        // Omit the path of the temporary file, which is of no use to the user.
         Err(FileError::Sqlite { reason, .. }) => {
             bail!("{reason}. The table is results({columns})")
         }

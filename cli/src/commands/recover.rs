@@ -1,4 +1,4 @@
-//! `tidemark recover` makes a cell or SQLite files of what is left, in its newest state or as of a moment.
+//! `tidemark recover` builds a cell or SQLite files from surviving data directories and backups, at the newest or a past state.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -95,7 +95,7 @@ fn check_apart(sources: &[PathBuf], wanted: &Wanted) -> anyhow::Result<()> {
 }
 
 fn recover(sources: &[PathBuf], wanted: &Wanted, abandoned: Abandoned) -> anyhow::Result<()> {
-    // A bookmark is of a database that the newest catalogue knows by its name.
+    // For a bookmark `time_ms` is `None`, so the database's name is looked up in the newest catalogue.
     let time_ms = wanted.at.and_then(|at| at.time_ms(SystemClock.unix_ms()));
     ensure!(
         wanted.at.is_none() || time_ms.is_some() || wanted.database.len() == 1,

@@ -23,7 +23,7 @@ pub(crate) async fn run(role: Role, Args { config, settings }: Args) -> anyhow::
     config.converter = super::convert::program();
     let listener = tidemark_server::bind(config.listen).await?;
     let directory = DataDirectory::open(role, &config)?;
-    // Spans say which node they are of.
+    // Telemetry starts after the data directory is open, because spans carry the node's identity.
     let telemetry = Telemetry::open(&config, directory.identity())?;
     let (filter, format) = (config.log.as_deref(), config.log_format);
     let _logging = logging::start(filter, format, LOG_DEFAULT, telemetry.as_ref())?;

@@ -18,7 +18,7 @@ use super::migrations::{LocalSchema, ProjectArgs};
 use crate::output::counted;
 use crate::terminal::{self, note};
 
-/// What follows if the migrations do not run on an empty database.
+/// The note that is shown if the migrations fail on an empty database.
 pub(super) const SKIPPED_CHECKS: &str = "Without the schema, `migrations apply` does not check that the named statements compile, and \
     checks each `require` without looking into views. For all checks, make the migrations work on an empty database too";
 
@@ -100,7 +100,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             .and_then(|()| std::fs::write(&path, types::of(&compiled)));
         written.with_context(|| format!("write '{}'", path.display()))?;
     }
-    // Only the nodes know which claims an app has, so the reader must spot a misspelt one.
+    // Print the claims so that the user can spot a typo: only the nodes have the list of an app's claims.
     let claims = BTreeSet::from_iter(definitions.iter().flat_map(Definition::claims));
     Ok(writeln!(
         terminal::stdout(),
@@ -113,7 +113,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     )?)
 }
 
-/// Returns the SQL of a migration that releases the statements of a file. `before` is what the earlier migrations make.
+/// Returns the SQL of a migration that installs a file's named statements. `before` is the schema of the earlier migrations.
 pub(super) fn migration(file: &Path, mut before: Option<LocalSchema>) -> anyhow::Result<String> {
     let definitions = read(file)?;
     FlawedGuard::find(&definitions, before.as_mut())?
@@ -129,12 +129,12 @@ pub(super) fn migration(file: &Path, mut before: Option<LocalSchema>) -> anyhow:
 }
 
 /// Fails if the migrations would leave a statement that cannot run, and returns the flawed guards that they would leave. `newest` is
-/// the SQL of the last migration that names the view.
+/// the SQL of the last migration that mentions the view of named statements.
 pub(super) fn check_migrations(
     schema: anyhow::Result<LocalSchema>,
     newest: &str,
 ) -> anyhow::Result<Vec<FlawedGuard>> {
-    // The database may have begun with tables that no migration makes.
+    // Only warn if the migrations fail locally: the real database may have tables that no migration creates.
     let Ok(mut schema) = schema.inspect_err(|error| note!("warning: {error:#}. {SKIPPED_CHECKS}"))
     else {
         return FlawedGuard::in_migration(newest);
@@ -159,7 +159,7 @@ fn read(file: &Path) -> anyhow::Result<Vec<Definition>> {
     parse_statements(&read_text(file)?).map_err(|error| anyhow!("{}, {error}", file.display()))
 }
 
-/// Returns the definitions in the view.
+/// Returns the named statements that the migrations have installed in their view.
 fn stored(schema: &mut LocalSchema) -> anyhow::Result<Vec<Definition>> {
     let kind = schema.texts(&format!(
         "SELECT type FROM sqlite_schema WHERE name = '{VIEW}' COLLATE NOCASE"
@@ -181,7 +181,7 @@ fn stored(schema: &mut LocalSchema) -> anyhow::Result<Vec<Definition>> {
     rows.iter().map(parse).collect()
 }
 
-/// Names each change that fails the calls of a page or a phone which still runs the last release.
+/// Warns of each change that breaks clients which still use the previously released statements.
 fn warn_of_old_clients(released: &[Definition], definitions: &[Definition]) {
     for old in released {
         let Some(new) = definitions.iter().find(|it| it.name == old.name) else {

@@ -122,7 +122,7 @@ const WIDER: [&str; 4] = ["read", "write", "schema", "administer"];
 impl QueryArgs {
     /// Replaces the name of the database by its UUID, which the token holds.
     async fn look_up_database(&mut self) -> anyhow::Result<()> {
-        // The connection is read only now, so that a wrong TIDEMARK_TOKEN does not keep anybody from making a new token.
+        // Parse the connection settings only here, so that an invalid TIDEMARK_TOKEN does not prevent creating a new token.
         #[derive(Parser)]
         struct Connection {
             #[command(flatten)]

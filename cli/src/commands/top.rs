@@ -1,4 +1,4 @@
-//! `tidemark top` shows the databases that cost one node or several the most.
+//! `tidemark top` shows the databases with the highest load on one or more nodes.
 
 use std::cmp::Reverse;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -119,7 +119,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         if is_last {
             return last.map_or(Ok(()), Err);
         }
-        // A node that is down fails at once.
+        // Sleep as well, or the loop would spin when the nodes are down and requests fail at once.
         let pause = tokio::time::sleep(std::time::Duration::from_secs(args.seconds.into()));
         (reports, ()) = tokio::join!(join_all(urls.iter().map(measure)), pause);
     }

@@ -22,7 +22,7 @@ use crate::output::named;
 
 /// How long a query of the schema may take.
 const QUESTION_WAIT: Duration = Duration::from_secs(30);
-/// How long a node has to say whether a database exists. After that the transfer begins anyway: it can wait out an outage.
+/// The timeout for checking that a database exists. The transfer then starts anyway, as it retries through an outage.
 const LOOKUP_WAIT: Duration = Duration::from_secs(2);
 
 /// Which database of which node.
@@ -46,7 +46,7 @@ impl Target {
         &self.nodes
     }
 
-    /// Takes the database that was given by position. It wins over the flag and the variable.
+    /// Uses the positional database argument, if given. It overrides `--database` and `TIDEMARK_DATABASE`.
     pub(crate) fn prefer(&mut self, database: Option<String>) {
         self.database = database.or(self.database.take());
     }
@@ -67,7 +67,7 @@ impl Target {
         })
     }
 
-    /// Finds the database that is meant, or makes it. The list of databases is the last resort, because it needs the home.
+    /// Finds or creates the database. Listing all databases is the last resort, because it needs the home cell.
     async fn connect(&self, create: bool) -> anyhow::Result<Endpoint> {
         let client = self.client(QUESTION_WAIT)?;
         if let Some(name) = &self.database {
@@ -122,7 +122,7 @@ impl Target {
     }
 }
 
-/// A database that was found.
+/// An existing database, with the clients for importing and exporting it.
 pub(crate) struct Endpoint {
     client: Client,
     database: String,
@@ -132,7 +132,7 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Imports SQL as it is, and prints only warnings, under this name. Returns the bookmark of the new state.
+    /// Imports SQL unchanged, and prints only warnings, labelled with `name`. Returns the bookmark of the new state.
     pub(crate) async fn run_sql(&self, name: &str, sql: &str) -> anyhow::Result<Option<String>> {
         let request = self.client.new_request_id();
         self.remote

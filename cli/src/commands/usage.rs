@@ -1,4 +1,4 @@
-//! `tidemark usage collect` copies what every node has counted into an ordinary database.
+//! `tidemark usage collect` copies every node's usage counters into an ordinary database.
 //!
 //! A node's totals for a day only grow, and a row keeps the larger figure. So a run may be repeated, interrupted, or overlap another.
 
@@ -24,7 +24,7 @@ use crate::terminal::{self, note};
 
 pub(crate) const DATABASE_DEFAULT: &str = "usage";
 const ANSWER_WAIT: Duration = Duration::from_secs(30);
-/// So many rows go into one request.
+/// The number of rows inserted per request.
 const ROWS_AT_ONCE: usize = 2000;
 
 const SCHEMA: &str = "\
@@ -105,13 +105,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         .await?
         .rows;
 
-    // A node that is not in the map may still have counts: a replica is missing there while it is cut off.
+    // Include the nodes of earlier runs: a disconnected replica is not in the cluster map, but may still have counts.
     let earlier = known.iter().map(|it| Node {
         id: it.node.clone(),
         region: it.region.clone(),
         url: it.url.clone(),
     });
-    // Releases before 0.3.0 count no usage.
+    // Pass `false` to ignore replicas of releases before 0.3.0, which count no usage.
     let ((absent, mut problems), mut collected) = (all.absent(false).await, 0);
     let nodes = earlier.chain(absent).chain(all.nodes());
     let nodes = BTreeMap::from_iter(nodes.map(|it| (it.id.clone(), it)));
@@ -148,7 +148,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates the database and its tables, and forgets the nodes that have left.
+/// Creates the usage database and its tables, and removes the nodes that `--forget` names.
 async fn prepare(client: &Client, all: &EveryNode, args: &CollectArgs) -> anyhow::Result<Database> {
     let found = match client.describe_database(&args.into).await {
         Err(error) if error.kind() == Some(FailureKind::NoDatabase) => {
@@ -232,7 +232,7 @@ async fn collect(
     Ok(())
 }
 
-/// Records today's size of every database. Returns their number, and names those that were not measured.
+/// Records today's size of every database. Returns how many were measured, and a message that lists the others.
 async fn add_sizes(
     client: &Client,
     args: &MatchingArgs,

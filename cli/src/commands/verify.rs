@@ -2,9 +2,9 @@
 //!
 //! 1. Every node reports the position of each of its databases. A position includes the checksum of the content, so two copies
 //!    with the same sequence number and different checksums have diverged.
-//! 2. Once all copies of a database claim one position, every node reads its pages and computes the checksum anew: a position is
-//!    only what the node believes.
-//! 3. A database that is written to moves meanwhile, so these steps repeat until the deadline.
+//! 2. Once all copies of a database claim one position, every node reads its pages and computes the checksum anew: a position is only
+//!    a claim.
+//! 3. A database that is written to changes position meanwhile, so these steps repeat until the deadline.
 //!
 //! With `--data`, the command checks the files of a stopped node instead: see [`tidemark_recovery::verify`].
 //!
@@ -39,8 +39,7 @@ use crate::terminal;
 
 /// The pause before databases that do not agree yet are compared again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Time one node may take for one answer. Reading the pages of a large database takes long; a client waits for two minutes
-/// at most.
+/// The timeout for a node to verify one database, which is slow if it is large. The client's limit is two minutes.
 const ANSWER_WAIT: Duration = Duration::from_secs(115);
 /// How long one node may take to report its status.
 const STATUS_WAIT: Duration = Duration::from_secs(5);
@@ -170,13 +169,13 @@ struct Node {
     status: NodeStatus,
     /// Why the last refresh of the status failed.
     silent: Option<String>,
-    /// The cell whose catalogue it has, in a cluster of several.
+    /// The cell whose catalogue this node has, in a cluster of several cells.
     cell: Option<CellId>,
 }
 
 impl Node {
     async fn reach(url: &str, access: &Access) -> anyhow::Result<Self> {
-        // The client must not be the first to give up.
+        // The client's deadline must be longer than our own timeouts.
         let builder = access.client(url).deadline(ANSWER_WAIT + STATUS_WAIT);
         let client = builder.build()?;
         let status = ask_status(&client)
@@ -213,12 +212,12 @@ impl Node {
         self.status.databases.iter().any(|it| it.uuid == database)
     }
 
-    /// A replica that holds only what is read there has none.
+    /// Whether the node has a catalogue. A replica that only fetches copies on demand has none.
     fn has_catalogue(&self) -> bool {
         self.is_voter() || self.lists(DatabaseId::CATALOGUE)
     }
 
-    /// Whether it is a replica whose catalogue is that of its leader, as far as the token shows them.
+    /// Whether this is a replica whose catalogue is at its leader's position, as far as the token can see.
     fn is_current_replica(&self, nodes: &[Self]) -> bool {
         let catalogue = |node: &Self| {
             let mut all = node.status.databases.iter();
@@ -240,7 +239,7 @@ impl Node {
     }
 }
 
-/// Fails soon if a node is down. The client alone would retry for as long as a verification may take.
+/// Fetches a node's status with a short timeout. The client alone would retry for as long as a verification may take.
 async fn ask_status(client: &Client) -> anyhow::Result<NodeStatus> {
     let status = timeout(STATUS_WAIT, client.node_status()).await;
     Ok(status.context("no answer")??)
@@ -270,7 +269,7 @@ async fn add_leader(
         }
         match Node::reach(&url, access).await {
             Ok(node) => match nodes.iter_mut().find(|it| it.id() == node.id()) {
-                // It may have been elected since it was first asked.
+                // Update the status: the node may have become the leader since the first request.
                 Some(same) => same.status = node.status,
                 None => nodes.push(node),
             },
@@ -283,15 +282,15 @@ async fn add_leader(
     Err(why.unwrap_or_else(|| anyhow!("no node knows one")))
 }
 
-/// A UUID, and for a catalogue or a copy without a name the cell.
+/// Identifies a database: its UUID, plus the cell for a catalogue or a copy without a name.
 type Key = (DatabaseId, Option<CellId>);
 
 /// A database on all nodes.
 struct Database {
     id: DatabaseId,
-    /// What to call it in the report.
+    /// The database's name in the report.
     name: String,
-    /// In the order of the nodes.
+    /// One entry per node, in the order of the nodes.
     copies: Vec<Copy>,
     verdict: Verdict,
 }
@@ -332,7 +331,7 @@ async fn list(nodes: &[Node]) -> BTreeMap<Key, Database> {
             .position(|it| it.status.leading && it.cell == cell)
     };
     databases.retain(|(_, cell), database| !database.is_deleted(leader(*cell)));
-    // A token for some databases sees no catalogue on any node.
+    // A token that is limited to certain databases sees no catalogue on any node.
     let sees_all = nodes.iter().any(|node| node.lists(DatabaseId::CATALOGUE));
     let holds_all = Vec::from_iter(nodes.iter().map(|node| !sees_all || node.has_catalogue()));
     for ((_, cell), database) in &mut databases {
@@ -369,7 +368,7 @@ impl Database {
             {
                 let first = *owner.get_or_insert(own);
                 if first != own {
-                    // The statuses may be from both sides of a move.
+                    // Two cells list the database. Their statuses may be from before and after a move, so retry.
                     *copy = Copy::Unread(format!("cell {first} has it too"));
                 }
             }
@@ -397,14 +396,14 @@ impl Database {
             } else if !node.is_voter() && mode.is_some_and(|mode| mode != ReplicationMode::Auto) {
                 *copy = Copy::Elsewhere;
             } else if info.jurisdiction.is_some() && node.is_current_replica(nodes) {
-                // Only nodes know which regions a jurisdiction has. This one knows the database, and it or its parent lies outside.
+                // Only nodes have a jurisdiction's regions. This replica is up to date, so it or its parent must be outside them.
                 *copy = Copy::Elsewhere;
             }
         }
     }
 
-    /// Whether no node has a name for it, and the leader has no copy. A follower that replays its log after a restart makes
-    /// the files of deleted databases again, until it reaches their deletion.
+    /// Whether the database was deleted: no node has a name for it, and the leader has no copy. A follower that replays its log after
+    /// a restart makes the files of deleted databases again, until it reaches their deletion.
     fn is_deleted(&self, leader: Option<usize>) -> bool {
         self.name.is_empty() && leader.is_some_and(|leader| self.copies[leader] == Copy::Missing)
     }
@@ -412,7 +411,7 @@ impl Database {
     /// Makes the nodes read their pages, if that can decide the verdict or this is the last round.
     async fn inspect(&mut self, nodes: &[Node], is_last_round: bool, late: &mut [bool]) {
         self.verdict = judge(&self.copies);
-        // No status lists the registry.
+        // Node statuses do not list the registry, so there are no positions to wait for.
         let is_unlisted = self.id == DatabaseId::REGISTRY;
         let is_due = is_unlisted || all_at_one_position(&self.copies) || is_last_round;
         if self.verdict == Verdict::Open && is_due {
@@ -449,7 +448,7 @@ impl Database {
     }
 }
 
-/// `left_out` names the cells and leaders that were not checked, and `others` are the nodes of the cluster that were not compared.
+/// Prints the result. `left_out` names the cells and leaders that were not checked, and `others` the nodes that were not compared.
 fn report(
     nodes: &[Node],
     databases: &BTreeMap<Key, Database>,

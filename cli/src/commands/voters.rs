@@ -1,7 +1,7 @@
-//! `tidemark voters` shows a cell, removes a member, or makes the leader hand over.
+//! `tidemark voters` shows a cell, removes a member, or transfers leadership.
 //!
-//! The status needs a client's token, and a change needs the cluster secret. Any member may be named, since a follower names the
-//! leader. A change is retried until the deadline, and repeating it does no harm.
+//! The status needs a client's token, and a change needs the cluster secret. `--url` may be any member, since a follower redirects to
+//! the leader. A change is retried until the deadline, and repeating it does no harm.
 
 mod leader;
 mod regions;
@@ -221,7 +221,7 @@ async fn transfer(args: TransferArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A node's id as people give it: without leading zeros.
+/// Formats a node id in hexadecimal, without leading zeros.
 fn short(node: NodeId) -> String {
     format!("{:x}", node.0)
 }

@@ -42,7 +42,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let wan = Arc::new(Wan::start(config).await?);
     tracing::info!(address = %listener.local_addr()?, "serving");
     let router = tidemark_deploy::wan::control(wan);
-    // Connections end with the links. As at a cut, data in flight is not waited for.
+    // No graceful shutdown: data in flight is dropped, as when a link is cut.
     tokio::select! {
         served = axum::serve(listener, router) => served?,
         () = stop.cancelled() => {}

@@ -1,4 +1,4 @@
-//! The manual's lists of commands, settings and routes are made from the program. `TIDEMARK_BLESS=1` writes them anew.
+//! Generates the manual's lists of commands, settings and routes from the program. `TIDEMARK_BLESS=1` rewrites them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -24,7 +24,7 @@ pub(crate) struct Extent {
 impl Extent {
     pub(crate) fn include(&mut self, text: &str) {
         for line in text.lines() {
-            // No line is wider than it has bytes.
+            // Skip short lines: a line's display width is at most its length in bytes.
             if line.len() > self.word {
                 self.line = self.line.max(line.width());
                 self.word = line.split(' ').map(word_width).fold(self.word, usize::max);
@@ -71,7 +71,7 @@ fn fit(mut table: Table, room: usize) -> String {
     table.to_string()
 }
 
-/// Divides the room among the columns. Returns `None` if a word would have to break.
+/// Divides the terminal's width among the columns. Returns `None` if a word would have to break.
 pub(crate) fn column_widths(extents: &[Extent], room: Option<usize>) -> Option<Vec<usize>> {
     let Some(room) = room else {
         return Some(extents.iter().map(|extent| extent.line.max(1)).collect());

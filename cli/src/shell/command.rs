@@ -49,7 +49,7 @@ Tab completes commands, tables and columns.";
 /// These commands may be typed without a dot. No SQL statement is one of these words.
 const WITHOUT_DOT: [&str; 3] = ["help", "exit", "quit"];
 
-/// Whether the text is for the shell itself, and no SQL.
+/// Whether the text is a shell command rather than SQL.
 pub(crate) fn is_dot_command(text: &str) -> bool {
     let text = text.trim();
     let word = text.trim_end_matches(';');
@@ -65,7 +65,7 @@ pub(crate) enum DotCommand {
     /// `None`: the present.
     At(Option<Moment>),
     Bookmark,
-    /// This has the branch's name and its moment. The default is the moment that the shell reads.
+    /// The branch's name and moment. The default is the moment set by `.at`, or else the present.
     Branch(String, Option<Moment>),
     Create(String),
     Databases,
@@ -83,21 +83,21 @@ pub(crate) enum DotCommand {
     /// `None` shows the current mode.
     Mode(Option<Mode>),
     Open(String),
-    /// `None` toggles it.
+    /// `None` toggles the pager.
     Pager(Option<bool>),
     Preview(Moment),
     Quit,
     Read(PathBuf),
-    /// The default is the moment that was last previewed or read.
+    /// `None` means the moment of the last `.preview` or `.at`.
     Restore(Option<Moment>),
     Schema(Option<String>),
     Session(Scope),
     Status,
     Tables,
-    /// `None` toggles it.
+    /// `None` toggles the timer.
     Timing(Option<bool>),
     Undo,
-    /// This has the interval, if the query does not run after each write, and the query.
+    /// The polling interval (`None` to rerun after each write), and the query.
     Watch(Option<Duration>, String),
 }
 
@@ -152,7 +152,7 @@ impl FromStr for DotCommand {
             Some((name, argument)) => (name, argument.trim()),
             None => (text.trim(), ""),
         };
-        // People end everything with a semicolon sooner or later.
+        // Accept a trailing semicolon, which users type out of habit.
         let argument = argument.trim_end_matches(';').trim_end();
         let name = name.trim_end_matches(';').to_ascii_lowercase();
         let wrong = |name, wants| DotCommandError::Argument {

@@ -29,7 +29,7 @@ pub(crate) struct Names {
     databases: Vec<String>,
     tables: Vec<String>,
     columns: Vec<String>,
-    /// Tables that give their rows no ids.
+    /// The WITHOUT ROWID tables, in lower case.
     without_rowid: Vec<String>,
 }
 
@@ -58,7 +58,7 @@ impl Names {
         }
     }
 
-    /// Whether an INSERT may be into a table without rowids: then the last row id is that of another one.
+    /// Whether an INSERT may target a WITHOUT ROWID table, in which case the last rowid is from an earlier INSERT.
     pub(crate) fn may_lack_rowid(&self, insert: &str) -> bool {
         let insert = insert.to_lowercase();
         self.without_rowid
@@ -85,7 +85,7 @@ fn dot_commands() -> impl Iterator<Item = &'static str> {
     words.filter(|word| word.starts_with('.') && word.len() > 1)
 }
 
-/// Where the word before the cursor begins, and what it may become.
+/// Returns the offset of the word before the cursor, and its completions.
 pub(crate) fn candidates(typed: &str, names: &Names) -> (usize, Vec<String>) {
     if typed.starts_with('.') {
         let Some((command, _)) = typed.split_once(char::is_whitespace) else {

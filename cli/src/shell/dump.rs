@@ -1,13 +1,13 @@
-//! Dumps among the input of the shell. A dump is kept in a temporary file until it is whole, and then loaded at once.
+//! Detects SQL dumps in the shell's input. A dump is kept in a temporary file until it is whole, and then loaded at once.
 //!
 //! ```text
 //! sqlite3:   PRAGMA foreign_keys=OFF; BEGIN TRANSACTION; … COMMIT;
 //! Tidemark:  PRAGMA defer_foreign_keys=TRUE; …
 //! ```
 //!
-//! Tidemark's ends with the input, or before the first statement that no dump has. One that was cut off does not get here,
-//! unless an earlier version wrote it. A script may begin like a dump and be none, so the statements can also be read back
-//! and run like any others.
+//! A Tidemark dump ends with the input, or before the first statement that cannot be in a dump. A truncated one is rejected earlier,
+//! unless an earlier version wrote it. An ordinary script may begin like a dump, so the statements can also be read back and run like
+//! any others.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
@@ -58,7 +58,7 @@ pub(crate) fn is_keys_off(statement: &str) -> bool {
     TRANSACTION_BEGIN.lines().next() == Some(line(statement))
 }
 
-/// A statement without the byte-order mark and the remarks that may begin a file.
+/// Strips a leading byte-order mark, white space and comments from a statement.
 fn line(statement: &str) -> &str {
     skip_blank(statement.trim_start_matches('\u{feff}'))
 }
@@ -77,7 +77,7 @@ pub(crate) fn is_whole(statements: &[&str]) -> bool {
     }
 }
 
-/// Whether a statement may be in the body of a dump. So may a text that is no SQL: a broken dump must fail as a whole.
+/// Whether a statement may be in the body of a dump. Invalid SQL counts too, so that a broken dump fails as a whole.
 pub(crate) fn belongs(statement: &str) -> bool {
     match Kind::of(statement) {
         Kind::Insert | Kind::Write => true,
@@ -109,12 +109,12 @@ pub(crate) fn writes_schema(statement: &str) -> bool {
 pub(crate) struct Dump {
     pub(crate) origin: Origin,
     file: BufWriter<NamedTempFile>,
-    /// Statements after the first lines.
+    /// The number of statements after the dump's header.
     pub(crate) statements: usize,
     is_committed: bool,
-    /// Whether a statement is long, or touches a table of SQLite or of an index.
+    /// Whether any statement is very long, or touches an internal table of SQLite or of a vector index.
     is_special: bool,
-    /// Whether only an import can load it.
+    /// Whether the dump writes to `sqlite_schema`, which only an import can do.
     pub(crate) writes_schema: bool,
 }
 
@@ -156,23 +156,23 @@ impl Dump {
         Ok(true)
     }
 
-    /// Whether its last line has come.
+    /// Whether the dump's final COMMIT has been read.
     pub(crate) fn is_committed(&self) -> bool {
         self.is_committed
     }
 
-    /// Whether it is one whole transaction if it ends here.
+    /// Whether the dump would be a complete transaction if the input ended here.
     pub(crate) fn may_end(&self) -> bool {
         self.is_committed || self.origin == Origin::Tidemark
     }
 
-    /// Whether it should be imported. A short one of plain statements runs on the connection.
+    /// Whether to load the dump as an import. A short one of plain statements runs on the connection instead.
     pub(crate) fn is_for_import(&self) -> bool {
         self.may_end()
             && (self.is_special || self.writes_schema || self.statements > STATEMENTS_MAX)
     }
 
-    /// The file with all that was taken.
+    /// Flushes the temporary file, and returns its path.
     pub(crate) fn path(&mut self) -> io::Result<&Path> {
         self.file.flush()?;
         Ok(self.file.get_ref().path())

@@ -18,10 +18,10 @@ use super::statement::is_complete;
 const HISTORY_FILE: &str = ".tidemark_history";
 /// Entries the history keeps.
 const HISTORY_LENGTH: usize = 2000;
-/// Stands before each further line of a statement, as wide as the prompt.
+/// The prompt for the continuation lines of a statement. It is padded to the main prompt's width.
 const CONTINUATION: &str = "...> ";
 
-/// What came from the keyboard.
+/// The result of reading from the terminal.
 pub(crate) enum Typed {
     /// A dot command or complete SQL.
     Text(String),
@@ -31,28 +31,28 @@ pub(crate) enum Typed {
     End,
 }
 
-/// What is waited for.
+/// The kind of input that the shell expects next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wanted {
     /// A dot command or complete SQL, on as many lines as it takes.
     Statement,
-    /// One line, whatever it says: the answer to a question.
+    /// Any single line: the reply to a confirmation prompt.
     Line,
 }
 
 /// Reads statements from the terminal.
 pub(crate) struct LineEditor {
     editor: Editor<TabCompleter, FileHistory>,
-    /// `None` without a home directory.
+    /// The history file, or `None` if there is no home directory.
     history: Option<PathBuf>,
 }
 
 impl LineEditor {
-    /// Opens it, with the history of earlier shells.
+    /// Opens the editor, and loads the history file.
     pub(crate) fn open(known: SharedNames) -> rustyline::Result<Self> {
         let config = Config::builder()
             .max_history_size(HISTORY_LENGTH)?
-            // A statement with a secret in it can be kept out by a space before it.
+            // A leading space keeps a statement with a secret out of the history.
             .history_ignore_space(true)
             .completion_type(CompletionType::List)
             .build();
@@ -63,13 +63,13 @@ impl LineEditor {
         }));
         let history = std::env::home_dir().map(|home| home.join(HISTORY_FILE));
         if let Some(path) = &history {
-            // The first shell of a user finds none.
+            // The history file does not exist on first use.
             let _ = editor.load_history(path);
         }
         Ok(Self { editor, history })
     }
 
-    /// Waits for what is wanted. Blocks the thread.
+    /// Reads one statement or one line from the terminal. Blocks the thread.
     pub(crate) fn read(&mut self, prompt: &str, wanted: Wanted) -> rustyline::Result<Typed> {
         let further = format!("{CONTINUATION:>width$}", width = prompt.chars().count());
         let mut text = String::new();
@@ -93,11 +93,11 @@ impl LineEditor {
         }
     }
 
-    /// All lines of a statement are one entry.
+    /// Adds a statement to the history, with all its lines as one entry.
     fn remember(&mut self, text: &str) -> rustyline::Result<()> {
         self.editor.add_history_entry(text)?;
         if let Some(path) = &self.history {
-            // At once, so that a killed shell loses nothing. Not worth an error.
+            // Save now, so that a killed shell loses no history. Errors are ignored.
             let _ = self.editor.append_history(path);
         }
         Ok(())
@@ -120,7 +120,7 @@ impl Completer for TabCompleter {
         _context: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
         let (start, mut found) = self.find(line, at)?;
-        // The editor writes candidates to the terminal as they are.
+        // Drop candidates with control characters, because the editor prints them unescaped.
         found.retain(|pair| crate::terminal::escape_line(&pair.replacement) == pair.replacement);
         Ok((start, found))
     }
@@ -133,7 +133,7 @@ impl TabCompleter {
             return self.files.complete_path(line, at);
         }
         if typed.starts_with(".read ") {
-            // The rest of its line is the name, spaces included.
+            // `.read` takes the rest of the line as the file name, so undo the escaping of spaces.
             let (start, mut files) = self.files.complete_path(line, at)?;
             for file in &mut files {
                 file.replacement = unescape(&file.replacement, Some('\\')).into_owned();

@@ -28,7 +28,7 @@ use crate::commands::transfer::Target;
 use crate::output;
 use crate::terminal::Out;
 
-/// Whether to go on.
+/// Whether the shell continues or exits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Flow {
     Continue,
@@ -46,7 +46,7 @@ pub(crate) enum Form {
     Json,
 }
 
-/// What the shell is connected to and how it shows it.
+/// The shell's state: its connection, its output settings and its pending input.
 pub(crate) struct Interpreter {
     target: Target,
     client: Client,
@@ -55,18 +55,18 @@ pub(crate) struct Interpreter {
     pub(super) escape_formulas: bool,
     pager: Pager,
     scope: Scope,
-    /// The moment that is read. `None`: the present.
+    /// The past state that queries read (`.at`), or `None` for the present.
     past: Option<Past>,
     timing: bool,
     open: Option<Open>,
-    /// The question that the next line answers.
+    /// The pending confirmation, which the next input line answers.
     question: Option<Question>,
     queue: StatementQueue,
     /// The dump that is being read.
     loading: Option<Dump>,
     /// Whether the last statement was the first line of a dump of sqlite3.
     follows_keys_off: bool,
-    /// Whether BEGIN was given while the past is read.
+    /// Whether BEGIN was entered while reading a past state (`.at`).
     in_past_transaction: bool,
     /// Region that answered last.
     region: Option<String>,
@@ -86,10 +86,10 @@ struct Open {
     database: Database,
     /// `None` under [`Scope::None`].
     session: Option<Session>,
-    /// The moment that is read. `None`: the present.
+    /// The past state that queries read (`.at`), or `None` for the present.
     past: Option<Past>,
     connection: Connection,
-    /// Whether the connection has settings that queries must heed.
+    /// Whether a PRAGMA on the connection affects reads, so that queries must use the connection.
     has_settings: bool,
     /// Whether the schema has changed since the names for completion were read.
     has_new_schema: bool,
@@ -122,7 +122,7 @@ fn on_or_off(is_on: bool) -> &'static str {
 }
 
 impl Interpreter {
-    /// A shell that speaks to these nodes, and waits so long for each answer.
+    /// Creates a shell for the nodes of `target`. `deadline` is the timeout of each request.
     pub(crate) fn new(
         target: Target,
         deadline: Duration,
@@ -150,12 +150,12 @@ impl Interpreter {
         })
     }
 
-    /// Shows rows like this from now on.
+    /// Sets the output format of rows.
     pub(crate) fn set_mode(&mut self, mode: Mode) {
         self.mode = mode;
     }
 
-    /// Lets statements be sent ahead: the input is a script, which its first error ends.
+    /// Marks the input as a script, which ends at its first error. That allows sending statements in batches.
     pub(crate) fn expect_script(&mut self) {
         self.queue.is_script = true;
     }
@@ -179,7 +179,7 @@ impl Interpreter {
             "{} {} of {}",
             status.region,
             if status.leading { "primary" } else { "replica" },
-            // The catalogue is a database of the cell, not of its users.
+            // Do not count the internal catalogue, which has no name.
             output::counted(
                 status
                     .databases
@@ -201,7 +201,7 @@ impl Interpreter {
             .open
             .as_ref()
             .map_or("tidemark", |open| open.database.name());
-        // As psql shows it.
+        // Show the transaction state as psql does.
         let end = match self.transaction() {
             TransactionState::Autocommit => "> ",
             TransactionState::Open => "*> ",
@@ -216,7 +216,7 @@ impl Interpreter {
         format!("{database}{names}{end}")
     }
 
-    /// What is to be typed next.
+    /// Returns the kind of input that the shell expects next.
     pub(crate) fn wanted(&self) -> Wanted {
         match self.question {
             Some(_) => Wanted::Line,
@@ -224,7 +224,7 @@ impl Interpreter {
         }
     }
 
-    /// Forgets what was asked, as after Ctrl-C.
+    /// Cancels the pending confirmation, as after Ctrl-C.
     pub(crate) fn forget_question(&mut self) {
         self.question = None;
     }
@@ -254,7 +254,7 @@ impl Interpreter {
         self.run_queued(out).await?;
         let command = text.parse()?;
         if let DotCommand::Read(_) | DotCommand::Watch(..) = command {
-            // Each answer to a file's statements gets its own pager. A watch has no end, and gets none.
+            // No pager here: `.read` pages each result separately, and `.watch` never ends.
             return self.run_command(command, out).await;
         }
         let mut screen = self.pager.screen(out);

@@ -3,14 +3,14 @@
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Whether Ctrl-C was pressed since this was made.
+/// Records whether Ctrl-C was pressed since this value was created.
 pub(crate) struct Interrupt {
     pressed: CancellationToken,
     watch: Option<JoinHandle<()>>,
 }
 
 impl Interrupt {
-    /// Takes note of Ctrl-C, which does not end the program meanwhile.
+    /// Starts catching Ctrl-C, so that it does not end the program.
     pub(crate) fn watch() -> Self {
         let pressed = CancellationToken::new();
         let told = pressed.clone();
@@ -25,7 +25,7 @@ impl Interrupt {
         }
     }
 
-    /// Leaves Ctrl-C to end the program.
+    /// Returns an interrupt that never fires, so that Ctrl-C ends the program as usual.
     pub(crate) fn never() -> Self {
         Self {
             pressed: CancellationToken::new(),

@@ -1,6 +1,6 @@
-//! Tables of any length: laid out a part at a time. The first rows say how wide the columns are.
+//! Prints a table of any length in chunks. The first rows determine the column widths.
 //!
-//! Where a later row is wider, the table ends and another begins, with wider columns and the names above them.
+//! If a later row is wider, the table ends and another begins, with wider columns and a new header.
 
 use std::io::Write;
 
@@ -13,11 +13,11 @@ use crate::terminal;
 
 /// Rows that are laid out at a time.
 const ROWS_AT_ONCE: usize = 1000;
-/// Rows that are looked at to find out how wide the columns are, and about how many bytes.
+/// The limits, in rows and in bytes, of the sample that determines the column widths.
 const SAMPLE_ROWS: usize = 10_000;
 const SAMPLE_BYTES: usize = 1 << 20;
 
-/// Writes rows as one table, or as few as there must be.
+/// Writes rows as a table, and starts a new one only when the columns must widen.
 pub(super) async fn write(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
     let columns = rows.columns().to_vec();
     let mut part = next_part(rows).await?;
@@ -49,7 +49,7 @@ pub(super) async fn write(rows: &mut RowReader<'_>, out: &mut impl Write) -> any
             let is_first = header.is_some();
             let mut table = render::table(header.take(), rows);
             set_widths(&mut table, &widths);
-            // Each part has an upper and a lower border; the whole has one of each.
+            // Each chunk is rendered with borders. Print only the first top border and the last bottom border.
             let mut lines: Vec<String> = table.lines().collect();
             bottom = lines.pop();
             for line in lines.iter().skip(usize::from(!is_first)) {

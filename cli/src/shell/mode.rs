@@ -1,4 +1,4 @@
-//! The forms in which rows are written, each as soon as it is there: no result is ever held.
+//! The output formats of rows. Rows are streamed, so a large result is never held in memory.
 
 use std::io::{BufWriter, Write};
 
@@ -12,7 +12,7 @@ use super::{layout, render};
 use crate::terminal;
 use crate::terminal::Out;
 
-/// Bytes of rows that are written at once. Fewer are where the next row is still on its way.
+/// The size of the output buffer. It is also flushed whenever the next row has not arrived yet.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// How rows look.
@@ -64,7 +64,7 @@ pub(crate) async fn write(
     Ok(note)
 }
 
-/// The beginning of a JSON document: the rows. [`end_document`] writes what is known once they were read.
+/// Writes the start of a JSON document and its rows. [`end_document`] adds the metadata, which arrives last.
 pub(crate) async fn begin_document(
     rows: &mut RowReader<'_>,
     out: &mut Out<'_>,

@@ -1,7 +1,6 @@
 //! Shows output that is longer than the screen in a pager: `$PAGER`, or else `less` or `more`.
 //!
-//! The text is held back until it is known to be too long, which is a screen full at most. Then the pager gets
-//! that, and what follows as it comes.
+//! Output is buffered until it exceeds one screen. Then the pager starts, and gets the buffer and all further output.
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
@@ -14,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::terminal::Escaping;
 
-/// Lines of the screen that belong to the shell: what is said of the rows, and the prompt.
+/// Screen lines that are reserved for the summary and the prompt.
 const LINES_KEPT: usize = 2;
 /// The default of `LESS`. Colours work, and the text stays on the screen afterwards.
 const LESS_OPTIONS: &str = "FRX";
@@ -23,7 +22,7 @@ const OR_SCREEN: &str = "\ncase $? in 126|127) exec cat;; esac";
 /// Exit code of a program that Ctrl-C has ended.
 const INTERRUPTED: i32 = 130;
 
-/// Whether and how long texts are paged.
+/// The settings for paging long output.
 #[derive(Debug, Default)]
 pub(crate) struct Pager {
     pub(crate) is_on: bool,
@@ -31,7 +30,7 @@ pub(crate) struct Pager {
 }
 
 impl Pager {
-    /// For texts that are read at a terminal, in a dialogue or not.
+    /// Returns an enabled pager, for an interactive shell or a script that prints to a terminal.
     pub(crate) fn at_terminal(is_interactive: bool) -> Self {
         Self {
             is_on: true,
@@ -42,10 +41,10 @@ impl Pager {
         }
     }
 
-    /// Returns the writer for one text.
+    /// Returns the writer for the output of one command.
     pub(crate) fn screen<'o>(&self, out: &'o mut (dyn Write + Send)) -> Screen<'o> {
         let size = self.is_on.then(|| tcgetwinsize(io::stdout()).ok());
-        // Some terminals pretend to have no lines.
+        // Some terminals report a height of zero.
         let size = size.flatten().filter(|size| size.ws_row > 0);
         Screen {
             out,
@@ -67,15 +66,15 @@ impl Pager {
 struct ScreenSpace {
     lines: usize,
     columns: usize,
-    /// Where the last line ends.
+    /// The cursor's column in the current line.
     column: usize,
 }
 
 impl ScreenSpace {
-    /// Whether the text fits below what was there before.
+    /// Subtracts the text from the remaining space. Returns `false` if it does not fit.
     fn takes(&mut self, text: &[u8]) -> bool {
         for byte in text {
-            // Bytes within a character take no place.
+            // UTF-8 continuation bytes take no space.
             let is_character = byte & 0xc0 != 0x80;
             if *byte == b'\n' || (is_character && self.column == self.columns) {
                 let Some(lines) = self.lines.checked_sub(1) else {
@@ -90,10 +89,10 @@ impl ScreenSpace {
     }
 }
 
-/// A text on its way to the reader. [`Screen::close`] shows what was held back, or waits until the pager is left.
+/// A writer that starts a pager on overflow. [`Screen::close`] prints the buffer, or waits for the pager to exit.
 pub(crate) struct Screen<'o> {
     out: &'o mut (dyn Write + Send),
-    /// `None` if everything goes to `out` at once.
+    /// The space left on the screen, or `None` if output is not being buffered.
     room: Option<ScreenSpace>,
     held: Vec<u8>,
     pager: Option<Child>,
@@ -103,14 +102,14 @@ pub(crate) struct Screen<'o> {
 }
 
 impl Screen<'_> {
-    /// Whether the reader has left before the end. Writing fails from then on.
+    /// Whether the user quit the pager before the end of the output. Writes fail from then on.
     pub(crate) fn was_left(&self) -> bool {
         self.was_left
     }
 
     pub(crate) fn close(&mut self) -> io::Result<()> {
         if let Some(mut pager) = self.pager.take() {
-            // The pager knows the end of the text by its closed input.
+            // Close the pager's input to signal the end of the output.
             self.pager_input = None;
             let ended = pager.wait();
             self.keys.are_lent.store(false, Ordering::Relaxed);
@@ -121,7 +120,7 @@ impl Screen<'_> {
         self.out.flush()
     }
 
-    /// Opens the pager with what was held back. Without one, the text runs over the screen.
+    /// Starts the pager and sends it the buffered output. If there is no pager, prints directly.
     fn open(&mut self) -> io::Result<()> {
         self.room = None;
         let held = std::mem::take(&mut self.held);
@@ -156,7 +155,7 @@ impl Write for Screen<'_> {
     fn flush(&mut self) -> io::Result<()> {
         match self.room {
             Some(_) => Ok(()),
-            // A pipe to a pager has no buffer here.
+            // The pipe to the pager is unbuffered, so only `out` needs a flush.
             None => self.out.flush(),
         }
     }
@@ -164,7 +163,7 @@ impl Write for Screen<'_> {
 
 impl Drop for Screen<'_> {
     fn drop(&mut self) {
-        // It is closed already, unless another error is being reported.
+        // `close` was called already, unless another error is being reported.
         let _ = self.close();
     }
 }
@@ -193,7 +192,7 @@ fn start() -> Option<Child> {
 struct Keys {
     /// Whether a pager has the terminal.
     are_lent: AtomicBool,
-    /// Whether Ctrl-C ends the program at other times.
+    /// Whether Ctrl-C ends the program while no pager is running.
     ends_program: bool,
     watch: OnceLock<()>,
 }
@@ -202,7 +201,7 @@ impl Keys {
     fn lend(self: &Arc<Self>) {
         self.are_lent.store(true, Ordering::Relaxed);
         self.watch.get_or_init(|| {
-            // From now on Ctrl-C ends nothing by itself. Without it the pager works all the same.
+            // This handler replaces Ctrl-C's default action for good. If it cannot be installed, the pager still works.
             let Ok(mut presses) = signal(SignalKind::interrupt()) else {
                 return;
             };
@@ -241,7 +240,7 @@ mod tests {
             ("1234567890123", false),
         ] {
             assert_eq!(room().takes(text.as_bytes()), fits, "{text:?}");
-            // In pieces it is the same.
+            // Writing byte by byte gives the same result.
             let mut room = room();
             let takes = |byte: &u8| room.takes(&[*byte]);
             assert_eq!(text.as_bytes().iter().all(takes), fits, "{text:?}");

@@ -1,6 +1,6 @@
 //! The steps of a query as a tree, drawn as sqlite3 does.
 
-/// A line of EXPLAIN QUERY PLAN: its id, that of the step it belongs to, a column without use, and what is done.
+/// A row of EXPLAIN QUERY PLAN: id, parent id, an unused column, and the description.
 pub(crate) type Step = (i64, i64, i64, String);
 
 pub(crate) fn tree(steps: &[Step]) -> String {
@@ -10,7 +10,7 @@ pub(crate) fn tree(steps: &[Step]) -> String {
 }
 
 fn branch(steps: &[Step], of: i64, before: &str, out: &mut String) {
-    // Steps have greater ids than what they belong to, so this ends.
+    // A step's id is greater than its parent's, so the recursion ends.
     let own = steps.iter().filter(|step| step.1 == of && step.0 > of);
     let mut own = own.peekable();
     while let Some((id, _, _, text)) = own.next() {

@@ -1,4 +1,4 @@
-//! How answers look: tables for people, one JSON document per result for programs.
+//! Formats results: tables for people, one JSON document per result for programs.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::terminal;
 /// Bytes of a blob that a table shows. `hex(column)` shows all.
 const BLOB_BYTES_SHOWN: usize = 32;
 
-/// What the shell did with an answer.
+/// Statistics from reading and printing a response.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Read {
     pub(crate) rows: u64,
-    /// How long the node was waited for.
+    /// The time spent waiting for the node.
     pub(crate) waited: Duration,
     /// Whether the user stopped reading before the end.
     pub(crate) is_in_part: bool,
@@ -76,7 +76,7 @@ pub(crate) fn literal(value: &Value) -> String {
     }
 }
 
-/// One line under an answer: how much, how long, who, and which state.
+/// Returns the summary line below a result: row counts, time, the node that served it, and the bookmark.
 pub(crate) fn summary(answers: &Answers<UnreadResult>, read: &Read, row_id: Option<i64>) -> String {
     let meta = answers.results.last().map(|result| &result.meta);
     let served_by = match (&answers.served_by, meta) {
@@ -113,9 +113,9 @@ fn role(meta: &Meta) -> &'static str {
     }
 }
 
-/// Rows if there are any to show, changes if there were any.
+/// Formats the numbers of statements, returned rows and changed rows, where they apply.
 fn counts(results: &[UnreadResult], rows: u64) -> String {
-    // What a statement changed is also in `changes` of a SELECT after it: count writers alone.
+    // Count only statements that wrote: a later SELECT repeats the previous write's `changes`.
     let writers = results.iter().filter(|result| result.meta.changed_db);
     let changes: i64 = writers.clone().map(|result| result.meta.changes).sum();
     let has_rows = results.iter().any(|result| !result.columns.is_empty());
@@ -213,7 +213,7 @@ mod tests {
         columns.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    /// At stake: the reader can tell values of different classes apart.
+    /// The user must be able to distinguish SQLite's storage classes.
     #[test]
     fn values_of_different_classes_look_different() {
         assert_eq!(literal(&Value::Null), "NULL");
@@ -227,7 +227,7 @@ mod tests {
         assert!(long.ends_with("07…' (33 bytes)"), "{long}");
     }
 
-    /// At stake: a row that somebody else wrote must not move the cursor or recolour the screen.
+    /// Untrusted data in a row must not move the cursor or recolour the screen.
     #[test]
     fn control_characters_are_spelt_out() {
         assert_eq!(

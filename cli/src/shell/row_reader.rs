@@ -15,7 +15,7 @@ pub(crate) struct RowReader<'r> {
     answer: &'r mut AnswerStream,
     interrupt: &'r Interrupt,
     columns: Vec<String>,
-    /// Rows that are here.
+    /// Rows that were received but not returned yet.
     next: IntoIter<Vec<Value>>,
     has_ended: bool,
     count: u64,
@@ -55,12 +55,12 @@ impl<'r> RowReader<'r> {
         self.count
     }
 
-    /// How long they were waited for. What writing them takes is not in it.
+    /// The time spent waiting for rows, not counting the time to print them.
     pub(crate) fn waited(&self) -> Duration {
         self.waited
     }
 
-    /// Whether the last row was given.
+    /// Whether the last row was returned.
     pub(crate) fn has_ended(&self) -> bool {
         self.has_ended
     }

@@ -1,9 +1,9 @@
-//! Typed text as statements. The node has the real parser.
+//! Splits input into statements, using only the tokenizer. The node has the real parser.
 
 use tidemark_protocol::sql::tokens;
 pub(crate) use tidemark_protocol::sql::{is_complete, skip_blank};
 
-/// The statements of `text`, each with the remarks before it and its semicolon. The last may lack one.
+/// The statements of `text`, each with the comments before it and its semicolon. The last may lack one.
 pub(crate) fn split(text: &str) -> Vec<&str> {
     let mut statements = Vec::new();
     let mut start = 0;

@@ -1,4 +1,4 @@
-//! What a statement does, as far as its words tell. This decides how the shell sends it.
+//! Classifies a statement by its keywords. The kind decides how the shell sends it.
 
 use tidemark_protocol::sql::{TokenKind, tokens};
 
@@ -62,7 +62,7 @@ impl Kind {
         }
     }
 
-    /// Whether it begins or ends a transaction, or a part of one.
+    /// Whether this is a transaction control statement, including those for savepoints.
     pub(crate) fn controls(self) -> bool {
         matches!(
             self,
@@ -93,7 +93,7 @@ pub(crate) fn setting(statement: &str) -> Option<String> {
 /// Whether a statement sets something that may change what later queries return.
 pub(crate) fn affects_reads(statement: &str) -> bool {
     let irrelevant = ["foreign_keys", "info", "_list", "_check"];
-    // The node explains a temporary table that has ended only to the connection that made it.
+    // Temporary tables count too: only the connection that created one gets a helpful error once it is gone.
     is_temporary(statement)
         || setting(statement).is_some_and(|name| !irrelevant.iter().any(|end| name.ends_with(end)))
 }

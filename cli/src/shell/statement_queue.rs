@@ -1,11 +1,11 @@
 //! Statements that wait to be sent, and which of them share a request.
 //!
-//! The node stops a request at its first error, so a script may send statements ahead. Three rules keep the outcome that
-//! of sending them one by one:
+//! The node stops a request at its first error, so a script may batch statements. Three rules keep the outcome the same as sending
+//! them one by one:
 //!
-//! - A statement that may return rows ends its request. Its reader may end the script.
-//! - Outside of a transaction only plain INSERTs share a request. The node remembers a write only if it changed something,
-//!   so a retry could run a DELETE that found nothing again, after the statements that follow it.
+//! - A statement that may return rows ends its request. Printing them may end the script, as when the pipe is closed.
+//! - Outside of a transaction only plain INSERTs share a request. The node deduplicates a write only if it changed something, so a
+//!   retry could run a DELETE that found nothing again, after the statements that follow it.
 //! - The COMMIT of an earlier request's BEGIN goes alone, so that a retry learns whether it happened.
 
 use std::collections::VecDeque;
@@ -15,11 +15,11 @@ use tidemark_protocol::sql::tokens;
 
 use super::statement_kind::{self, Kind};
 
-/// Statements of one request. A node takes 10,000.
+/// The maximum number of statements in one request. A node accepts 10,000.
 pub(crate) const STATEMENTS_MAX: usize = 2_000;
 /// Bytes of SQL after which a request takes no further statement.
 pub(crate) const BYTES_MAX: usize = 4 << 20;
-/// A request of separately committed INSERTs grows while it takes less than this.
+/// The batch size of autocommit INSERTs grows while a request takes less than this.
 const QUICK: Duration = Duration::from_millis(200);
 
 /// One statement.
@@ -27,20 +27,20 @@ const QUICK: Duration = Duration::from_millis(200);
 pub(crate) struct QueuedStatement {
     pub(crate) sql: String,
     pub(crate) kind: Kind,
-    /// Whether it belongs to a transaction that the shell puts around statements that were given together.
+    /// Whether the shell has wrapped this statement in a transaction, with others that were entered together.
     pub(crate) is_wrapped: bool,
 }
 
 /// What to send next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Request {
-    /// Queries that need nothing of the connection. Their rows can be written while they arrive.
+    /// Queries that need no connection state. Their rows can be printed while they arrive.
     Queries(String),
     /// Statements for the connection.
     Steps(Vec<QueuedStatement>),
 }
 
-/// The statements that wait.
+/// The statements that have not been sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct StatementQueue {
     /// The statements of each group were given together. No group is empty.
@@ -91,7 +91,7 @@ impl StatementQueue {
         self.groups.clear();
     }
 
-    /// Takes the next request. `has_settings`: the connection has settings that queries must heed.
+    /// Takes the next request. `has_settings` means that a PRAGMA affects reads, so queries must use the connection.
     pub(crate) fn next(&mut self, in_transaction: bool, has_settings: bool) -> Option<Request> {
         let group = self.groups.pop_front()?;
         let is_query = |step: &QueuedStatement| {
@@ -127,14 +127,14 @@ impl StatementQueue {
         Some(Request::Steps(steps))
     }
 
-    /// Puts statements before all others, each by itself.
+    /// Pushes statements onto the front of the queue, each as its own group.
     pub(crate) fn put_back(&mut self, steps: Vec<QueuedStatement>) {
         for step in steps.into_iter().rev() {
             self.groups.push_front(vec![step]);
         }
     }
 
-    /// Notes how long a request of `count` separately committed statements took, so that none nears its deadline.
+    /// Adapts the batch size to how long `count` autocommit statements took, so that no request nears its deadline.
     pub(crate) fn record_duration(&mut self, count: usize, took: Duration) {
         self.inserts_ahead = if took < QUICK { 2 * count } else { count / 2 };
     }
@@ -163,7 +163,7 @@ impl StatementQueue {
             return goes_on && is_plain(next);
         }
         if first.kind == Kind::Begin && (first.is_wrapped || self.is_script) {
-            // The node cannot tell a whole transaction of one statement from that statement alone, which it would refuse.
+            // Send this COMMIT separately, or the node would see a lone statement for a temporary object, which it refuses.
             let is_lone_temporary = steps.len() == 2 && statement_kind::is_temporary(&last.sql);
             let ends = next.kind == Kind::Commit && !is_lone_temporary;
             return (steps.len() == 1 || goes_on) && (is_plain(next) || ends);
@@ -214,7 +214,7 @@ mod tests {
         );
     }
 
-    /// At stake: SQLite ignores this setting in a transaction, and the DROP would delete child rows.
+    /// SQLite ignores `PRAGMA foreign_keys` in a transaction, so the DROP would delete child rows.
     #[test]
     fn foreign_keys_are_set_outside_of_the_shells_own_transaction() {
         assert_eq!(

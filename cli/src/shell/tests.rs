@@ -1,4 +1,4 @@
-//! The shell without its terminal, before a server that answers by script.
+//! Tests the shell without a terminal, against a mock server with scripted responses.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,7 +13,7 @@ use super::*;
 
 const BOOKMARK: &str = "00000001-00000000-00000007-000000000000000000000000deadbeef";
 
-/// A server that gives each request the next answer and keeps what it was asked.
+/// A server that sends scripted responses in order, and records the requests.
 struct MockServer {
     url: String,
     asked: Arc<Mutex<Vec<Received>>>,
@@ -60,7 +60,7 @@ impl MockServer {
     }
 }
 
-/// One request on one connection.
+/// Serves one request on one connection.
 async fn serve(socket: TcpStream, status: u16, body: &str, log: &Mutex<Vec<Received>>) {
     let mut socket = tokio::io::BufReader::new(socket);
     let (mut line, mut headers, mut length) = (String::new(), String::new(), 0);
@@ -79,7 +79,7 @@ async fn serve(socket: TcpStream, status: u16, body: &str, log: &Mutex<Vec<Recei
     }
     let mut sent = vec![0; length];
     socket.read_exact(&mut sent).await.unwrap();
-    // Before the answer, so that whoever has the answer finds it.
+    // Record the request before responding, so that a test that has the response finds it in the log.
     log.lock().push(Received {
         line,
         headers,
@@ -110,7 +110,7 @@ const ROW: &str =
 const CHANGED: &str =
     r#"{"cols":[],"rows":[],"affected_row_count":1,"rows_written":1,"last_insert_rowid":"7"}"#;
 
-/// The answer of a connection whose statements had these results, and then this error.
+/// A Hrana response with these statement results, followed by `error`.
 fn steps(results: &[&str], error: &str, is_autocommit: bool) -> String {
     let results = results.join(",");
     format!(
@@ -124,7 +124,7 @@ fn two_results() -> String {
     steps(&[DONE, ROW, CHANGED, DONE], "", true)
 }
 
-/// The statements of a request of a connection.
+/// Extracts the SQL statements from a Hrana request.
 fn statements(body: &str) -> Vec<String> {
     let body: serde_json::Value = serde_json::from_str(body).unwrap();
     let steps = body["requests"][0]["batch"]["steps"].as_array().unwrap();
@@ -386,7 +386,7 @@ async fn statements_of_a_lost_transaction_are_not_sent() {
     let shop = database("shop");
     let (begun, ended) = (steps(&[DONE], "", false), steps(&[DONE], "", true));
     let timeout = r#"{"code":"TRANSACTION_TIMEOUT","message":"the transaction was undone"}"#;
-    // The node says that it is over, or its answer cannot be read.
+    // The node reports that the transaction has ended, or its response cannot be parsed.
     for lost in [&steps(&["null"], timeout, false), "{"] {
         let answers = [(200, &*shop), (200, &begun), (200, lost), (200, &ended)];
         let server = MockServer::start(&answers).await;
@@ -506,7 +506,7 @@ async fn rows_look_as_the_mode_says() {
     }
 }
 
-/// At stake: a database goes only when its name was typed twice.
+/// A database is deleted only if its name was typed twice.
 #[tokio::test]
 async fn drop_asks_for_the_name() {
     let shop = database("shop");

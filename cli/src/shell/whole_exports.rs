@@ -1,14 +1,14 @@
-//! Holds an export in a pipe back until its last line has come, so that nothing runs of one that was cut off.
+//! Buffers a piped export until its last line arrives, so that no part of a truncated export runs.
 
 use std::io::{self, BufRead as _, BufReader, BufWriter, Cursor, Read, Seek as _, Write as _};
 
 use tidemark_protocol::dump::EndCheck;
 
-/// Passes its input on in whole lines, as soon as they are there. Reading fails at an export without its end.
+/// A reader that yields whole lines as soon as they arrive. Reading fails at a truncated export.
 pub(super) struct WholeExports<R> {
     input: BufReader<R>,
     check: EndCheck,
-    /// What may be passed on.
+    /// Checked input that is ready to be read.
     ready: Box<dyn Read + Send>,
 }
 

@@ -17,7 +17,7 @@ fn head() -> Answers<UnreadResult> {
     }
 }
 
-/// An answer that arrives in pieces of so many bytes.
+/// A response that arrives in chunks of `piece` bytes.
 async fn arriving(text: &str, piece: usize) -> AnswerStream {
     let mut pieces = text.as_bytes().chunks(piece).map(Bytes::copy_from_slice);
     let (to, rest) = channel(text.len());
@@ -46,7 +46,7 @@ async fn all(answer: &mut AnswerStream) -> Result<Vec<Read>, Error> {
     Ok(results)
 }
 
-/// At stake: where the network cuts an answer changes nothing of it.
+/// A response parses the same wherever the network splits it.
 #[tokio::test]
 async fn answer_is_the_same_wherever_it_is_cut() {
     let text = r#"{"success":true,"result":[

@@ -1,4 +1,4 @@
-//! At stake: that the nearest node is asked which can answer, and that looking for it costs next to nothing.
+//! The client must use the nearest available node, and spend few probes on finding it.
 
 use tidemark_protocol::Term;
 use tidemark_protocol::cluster::{ClusterCell, ClusterNode};
@@ -28,7 +28,7 @@ fn seen(node: u64, round_trip: Duration) -> Option<ProbeResult> {
     })
 }
 
-/// A map by the leader with these nodes, by number and address.
+/// A cluster map from the leader, listing `nodes` as (id, address).
 fn map(nodes: &[(u64, &str)]) -> ClusterMap {
     let node = |(number, name): &(u64, &str)| ClusterNode {
         node: NodeId(*number),
@@ -53,7 +53,7 @@ fn map(nodes: &[(u64, &str)]) -> ClusterMap {
     }
 }
 
-/// An atlas and a time that goes on.
+/// A node selection with a manual clock.
 struct World {
     selection: NodeSelection,
     now: Instant,
@@ -71,8 +71,7 @@ impl World {
         self.selection.apply_map(map, |url| Some(url.into()));
     }
 
-    /// A look that finds these nodes, by address, number and distance, and none of the others it probes. Returns
-    /// whom it probed.
+    /// Runs a probe round in which only the nodes in `found` respond (address, id, round trip). Returns the probed URLs.
     fn begin_round(&mut self, found: &[(&str, u64, Duration)]) -> Vec<NodeUrl> {
         self.selection.begin_round(self.now);
         let probes = self.selection.probes(self.now);
@@ -115,7 +114,7 @@ fn nodes_at_about_the_same_distance_do_not_alternate() {
     let mut world = World::of(&["a", "b"]);
     world.begin_round(&[("a", 1, ms(50)), ("b", 2, ms(45))]);
     world.asks("a");
-    // Both are a millisecond away: a third of one is not worth a move either.
+    // Both nodes are within a millisecond: saving a fraction of that is not worth a switch either.
     let mut world = World::of(&["a", "b"]);
     world.begin_round(&[("a", 1, ms(1)), ("b", 2, Duration::from_micros(400))]);
     world.asks("a");
@@ -149,7 +148,7 @@ fn node_that_fails_is_left_at_once_for_the_next_nearest_and_returned_to() {
     world.asks("a");
     world.record_failure("a");
     world.asks("b");
-    // It is still down when it is looked at.
+    // Node "a" is still down in the next probe round.
     world.now += EVERY;
     world.begin_round(&near_to_far[1..]);
     world.asks("b");
@@ -180,7 +179,7 @@ fn penalty_doubles_with_each_failure_in_a_row_and_counts_a_crowd_once() {
     let times: Vec<_> = (0..9).map(|_| left_for(&mut world)).collect();
     let seconds: Vec<_> = times.iter().map(Duration::as_secs).collect();
     assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 60, 60, 60]);
-    // An answer as it should be, and all is forgotten.
+    // A success resets the penalty.
     world.selection.record_success(&url("a"), "shop");
     assert_eq!(left_for(&mut world).as_secs(), 1);
 }
@@ -197,7 +196,7 @@ fn when_nobody_is_fit_all_are_tried_and_the_first_to_answer_stays() {
         world.now += ms(10);
     }
     assert_eq!(asked, [url("a"), url("b"), url("c")]);
-    // The one whose time is over first.
+    // The node whose penalty expires first is chosen.
     world.asks("a");
     assert_eq!(world.selection.reachable_count(), 3);
 }
@@ -209,7 +208,7 @@ fn somebody_else_at_an_address_of_the_map_is_not_asked() {
     let given = ("given", 1, ms(80));
     world.begin_round(&[given, ("told", 8, ms(1))]);
     world.asks("given");
-    // The right number in another cluster, and one that says of no cluster.
+    // The node id matches, but the cluster id differs or is missing.
     for cluster in [Some(ClusterId(0xc2)), None] {
         let stranger = seen(7, ms(1)).map(|seen| ProbeResult { cluster, ..seen });
         world.selection.probed(&url("told"), stranger);
@@ -247,7 +246,7 @@ fn nobody_unknown_is_asked_however_bad_all_else_is() {
     world.asks("told");
     world.begin_round(&[("told", 8, ms(1))]);
     assert_ne!(*world.selection.current(), url("told"));
-    // The same if the map has another node there.
+    // An address is also dropped if the map assigns it to another node.
     world.now += EVERY * ROUNDS_PER_MAP;
     world.begin_round(&[("told", 7, ms(1))]);
     world.asks("told");
@@ -263,7 +262,7 @@ fn replica_that_lost_its_primary_is_left_though_it_answers() {
     world.begin_round(&both);
     world.asks("told");
     let without = map(&[(1, "given")]);
-    // One that does not lead does not know everybody.
+    // A map from a non-leader may lack nodes.
     let told = ClusterMap {
         complete: false,
         ..without.clone()
@@ -349,7 +348,7 @@ fn jitter_stays_within_a_quarter() {
     }
 }
 
-/// A cluster of so many cells, with a voter and a replica at these distances, and a far replica.
+/// A cluster of `cells` cells, with a voter and a replica at these distances, and a far replica.
 fn world_of_cells(cells: u8, voter: Duration, replica: Duration) -> World {
     let mut told = map(&[(1, "voter"), (2, "replica"), (3, "far")]);
     told.nodes[0].role = Role::Primary;

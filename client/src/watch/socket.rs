@@ -1,9 +1,9 @@
-//! The task that owns a session's socket.
+//! The task that owns a session's WebSocket.
 //!
-//! The first watch starts it. It ends with the last watch, or with an error that it gives to all of them. The socket is an
-//! upgraded request of the client's HTTP, so it has the same TLS and proxies.
+//! The first watch starts the task. It ends with the last watch, or with an error that it passes to all watches. The socket is
+//! upgraded from a request of the HTTP client, so it uses the same TLS and proxies.
 //!
-//! The session takes note of every state. Each new connection asks for the session's bookmark, so no answer goes back.
+//! The session records each bookmark received. A new connection resumes from the session's bookmark, so answers never get older.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use crate::transport::{Call, Effect};
 /// The library's default is sixteen times this, which adds up in a program with many sessions.
 const READ_BUFFER_BYTES: usize = 8 << 10;
 
-/// A session's way to its task, if one runs.
+/// A session's handle to its socket task, if one is running.
 #[derive(Debug)]
 pub(crate) struct SharedSocket {
     pub(super) target: Target,
@@ -117,7 +117,7 @@ struct Task {
     watches: Watches,
     /// When postponed watches are sent again.
     retry_at: Option<Instant>,
-    /// How many stale nodes it has left in a row.
+    /// How many stale nodes in a row the task has disconnected from.
     stale_nodes: usize,
 }
 
@@ -162,7 +162,7 @@ impl Task {
             while let Some(messages) = unsent.recv().await {
                 for message in messages {
                     let text = serde_json::to_string(&message).expect("a message is plain JSON");
-                    // Reading finds a broken connection too, and first the node's reason.
+                    // Ignore write errors: the reader also detects a broken connection, and first gets the node's error message.
                     let _ = sink.feed(Message::text(text)).await;
                 }
                 let _ = sink.flush().await;
@@ -221,7 +221,7 @@ impl Task {
                 answers,
                 stale,
             } => {
-                // The session comes first: a request that follows an answer must not read an older state.
+                // Update the session first: a request that follows an answer must not read an older state.
                 let own = answers.iter().filter_map(|answer| answer.bookmark);
                 for bookmark in own.chain([bookmark]) {
                     self.shared.state.observe(&bookmark.to_string());
@@ -235,7 +235,7 @@ impl Task {
             ServerMessage::Stale { message } => {
                 self.reconnect.record_stale();
                 self.watches.set_stale(&message);
-                // If all nodes are stale, it stays with one for a heartbeat. Otherwise a new watch would get no answer.
+                // If all nodes are stale, stay with one until its next heartbeat. Otherwise a new watch would get no answer.
                 let nodes = self.shared.target.client().nodes().count();
                 self.stale_nodes = (self.stale_nodes + 1) % (nodes + 1);
                 if nodes > 1 && self.stale_nodes > 0 {

@@ -1,4 +1,4 @@
-//! The watches of one socket: what to send for them, and what a node's messages mean for them. No I/O.
+//! The protocol state of one socket's watches: builds outgoing messages and applies incoming ones. No I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use super::{Latest, LiveAnswer, has_reached};
 use crate::error::Error;
 
-/// The size of SQL and parameters as JSON. It leaves room for the other fields of a message.
+/// The maximum size of SQL and parameters as JSON. It leaves room for the other fields of a message.
 const QUERY_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 256;
 
 #[derive(Default)]
@@ -23,9 +23,9 @@ pub(super) struct Watches {
     entries: BTreeMap<u64, Entry>,
     /// The watches that were dropped, and that the node still has.
     dropped: Vec<u64>,
-    /// The bookmark of the last state.
+    /// The bookmark of the last `state` message.
     reached: Option<Bookmark>,
-    /// The newest bookmark that the node was asked for.
+    /// The newest bookmark that the node was requested to reach.
     asked: Option<Bookmark>,
     /// Holds the reason while all answers may be old.
     stale: Option<String>,
@@ -39,14 +39,14 @@ pub(super) struct Entry {
     step: Step,
 }
 
-/// How far a watch has come on the present connection.
+/// The state of a watch on the current connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Unsent,
-    /// States say nothing about the watch until one has its answer.
+    /// `state` messages do not apply to the watch until one has its first answer.
     Sent,
     Answered,
-    /// The node has refused it for now.
+    /// The node rejected the watch with a temporary error.
     Postponed,
 }
 
@@ -90,13 +90,13 @@ impl Watches {
         if matches!(step, Some(Step::Sent | Step::Answered)) {
             self.dropped.push(id);
         }
-        // Its first answer may have stood for a `reach`.
+        // The watch may have been sent in place of a `reach` message, so allow a new `reach`.
         if step == Some(Step::Sent) {
             self.asked = None;
         }
     }
 
-    /// Begins a connection, whose node knows no watch.
+    /// Resets for a new connection, on which all watches must be sent again.
     pub(super) fn start_over(&mut self) {
         self.dropped.clear();
         for entry in self.entries.values_mut() {
@@ -110,7 +110,7 @@ impl Watches {
         let mut messages: Vec<_> = dropped.map(|id| ClientMessage::Unwatch { id }).collect();
         for (&id, entry) in &mut self.entries {
             if entry.step == Step::Unsent {
-                // The first answer stands for a `reach`, unless the query may be slow.
+                // The watch's `after` replaces a `reach` message, except for an interval query, which may be slow.
                 (entry.step, self.asked) = (Step::Sent, newest.filter(|_| entry.every.is_none()));
                 let params = entry.statement.params.iter();
                 messages.push(ClientMessage::Watch(WatchMessage {
@@ -125,7 +125,7 @@ impl Watches {
                 }));
             }
         }
-        // One `reach` is under way at a time. The next one stands for all writes since.
+        // Only one `reach` is in flight at a time. The next covers all writes made meanwhile.
         if has_reached(self.reached, self.asked) && !has_reached(self.reached, newest) {
             self.asked = newest;
             messages.extend(newest.map(|bookmark| ClientMessage::Reach { bookmark }));
@@ -133,7 +133,7 @@ impl Watches {
         messages
     }
 
-    /// Takes a message `state`. Returns whether it is newer than the last.
+    /// Applies a `state` message. Returns whether it is newer than the last.
     pub(super) fn apply(
         &mut self,
         bookmark: Bookmark,
@@ -171,9 +171,9 @@ impl Watches {
         }
     }
 
-    /// Takes the refusal of one watch. Returns whether it is postponed: that needs a temporary error and an earlier answer.
+    /// Handles the node's error for one watch. Returns whether it will be retried, which needs a temporary error and an earlier answer.
     pub(super) fn refuse(&mut self, id: u64, error: Error) -> bool {
-        // The node may have ignored its `after`.
+        // The node may have ignored the watch's `after` bookmark, so allow a new `reach`.
         self.asked = None;
         let Some(entry) = self.entries.get_mut(&id) else {
             return false;

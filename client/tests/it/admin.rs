@@ -1,4 +1,4 @@
-//! At stake: managing databases, and reading what nodes say of themselves.
+//! Managing databases, and reading the status of nodes.
 
 use std::time::Duration;
 
@@ -121,8 +121,7 @@ async fn branch_and_preview_have_time_for_a_large_database() {
     }
 }
 
-/// A database of the same name may have been made meanwhile: the id alone tells the retry from a wish to
-/// delete that one.
+/// A database of the same name may have been created meanwhile. Only the request id keeps the retry from deleting that one.
 #[tokio::test]
 async fn delete_is_tried_again_under_its_id_and_its_repeated_success_is_one() {
     let deleted = r#"{"result":null,"success":true,"errors":[],"messages":[]}"#;
@@ -139,7 +138,7 @@ async fn delete_is_tried_again_under_its_id_and_its_repeated_success_is_one() {
     assert!(ids.iter().all(|id| *id == ids[0]), "ids differ: {ids:?}");
 }
 
-/// Gone is what it would be after the first try, but also if another had deleted it.
+/// A missing database does not prove that the first try succeeded: another client may have deleted it.
 #[tokio::test]
 async fn delete_in_doubt_that_then_finds_no_database_stays_unknown() {
     let gone = Reply::failure(404, "no_database", 7404, "no such database");

@@ -1,4 +1,4 @@
-//! At stake: what is asked arrives as meant, and answers are read as they are.
+//! Requests must be encoded, and responses decoded, without any change of meaning.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ async fn request_carries_token_path_values_and_options() {
         asked.header("tidemark-request-id"),
         Some(request.to_string().as_str())
     );
-    // The server hears of a little less than 2 s, so that its verdict is back in time.
+    // The deadline sent is a little under 2 s, so that the server's response arrives in time.
     let told = asked
         .header("tidemark-deadline")
         .unwrap()
@@ -182,7 +182,7 @@ async fn batch_goes_as_one_request_and_answers_in_order() {
     );
 }
 
-/// What a node still knows of a request whose answer was too long to keep.
+/// A node's response to a retry when the original response was too long to store.
 fn forgotten() -> Reply {
     Reply::foreign(
         200,

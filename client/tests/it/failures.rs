@@ -42,7 +42,7 @@ async fn outcome(
     (outcome, ids.collect())
 }
 
-/// Tries again until it succeeds, under one id.
+/// Checks that after `reply` the client retries with the same request id, and succeeds.
 async fn check_retried(reply: Reply) {
     let (outcome, ids) = outcome([reply, fine()]).await;
     assert_eq!(outcome.unwrap(), Some(1));
@@ -50,7 +50,7 @@ async fn check_retried(reply: Reply) {
     assert_eq!(BTreeSet::from_iter(&ids).len(), 1, "ids differ: {ids:?}");
 }
 
-/// Gives up at once.
+/// Checks that after `reply` the client fails with `expected`, without a retry.
 async fn check_final(reply: Reply, expected: Error) {
     let (outcome, ids) = outcome([reply, fine()]).await;
     assert_eq!(outcome.unwrap_err(), expected);
@@ -79,7 +79,7 @@ fn coded(status: u16, code: u32) -> Reply {
     Reply::foreign(status, &body)
 }
 
-/// What lies between may drop headers it does not know.
+/// A proxy may drop unknown headers.
 #[tokio::test]
 async fn failure_whose_header_was_lost_is_told_by_its_code_and_then_by_its_status() {
     check_retried(coded(412, 7902)).await;
@@ -100,7 +100,7 @@ async fn failure_whose_header_was_lost_is_told_by_its_code_and_then_by_its_statu
         let error = outcome.unwrap_err();
         assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
     }
-    // That nothing happened is a node's word as well.
+    // A node's error code is also enough to prove that the request had no effect.
     let (outcome, _) = outcome([coded(503, 7905), coded(400, 7901)]).await;
     assert!(!outcome.unwrap_err().may_have_happened());
 }
@@ -222,7 +222,7 @@ async fn program_that_wakes_too_late_makes_no_try_that_could_only_end_in_doubt()
         early = &mut call => panic!("{early:?}"),
         () = server.until_requests(1) => {}
     }
-    // The call is in its pause by then, and is not looked at until its time is over.
+    // By the end of this timeout the call is in its backoff. It is not polled again until its deadline has passed.
     let early = tokio::time::timeout(DEADLINE / 5, &mut call).await;
     assert!(early.is_err(), "{early:?}");
     tokio::time::sleep(DEADLINE).await;
@@ -245,7 +245,7 @@ async fn next_node_is_asked_when_the_first_cannot_be_reached_and_is_kept() {
     assert_eq!(second.attempts, 1);
 }
 
-/// A client with two nodes, the first of which does `reply`; the second answers well.
+/// Runs two writes against two nodes. The first sends `reply`, and the second succeeds. Returns each node's requests.
 async fn turns_away_from(reply: Reply) -> (Vec<Request>, Vec<Request>) {
     let first = MockServer::start([reply]).await;
     let second = MockServer::start([fine(), fine()]).await;
@@ -256,12 +256,12 @@ async fn turns_away_from(reply: Reply) -> (Vec<Request>, Vec<Request>) {
         .unwrap();
     let database = client.database("s");
     before_the_deadline(database.exec("INSERT")).await.unwrap();
-    // The one that answered well is kept.
+    // The client stays with the node that succeeded.
     database.exec("INSERT").await.unwrap();
     (first.requests(), second.requests())
 }
 
-/// At stake: a restart of a whole cell, one node after the other, that no client notices.
+/// Clients must not notice a rolling restart of a cell.
 #[tokio::test]
 async fn next_node_takes_over_from_one_that_goes_whatever_it_did_last() {
     let outage = || Reply::failure(503, "unavailable", 7905, "nobody leads");
@@ -416,7 +416,7 @@ async fn deadline_that_no_node_would_take_is_not_sent() {
     assert!(server.requests().is_empty());
 }
 
-/// At stake: a page of something in between must not be taken for a success that cannot be read.
+/// A proxy's long error page must not be mistaken for a success whose body cannot be read.
 #[tokio::test]
 async fn failure_that_is_too_long_to_read_is_still_one() {
     let long = "x".repeat(4096);
@@ -434,7 +434,7 @@ async fn failure_that_is_too_long_to_read_is_still_one() {
     }
 }
 
-/// At stake: a node that stops in order takes no connections, and answers what it has.
+/// A node that shuts down gracefully refuses new connections, but answers the requests in flight.
 #[tokio::test]
 async fn answer_of_a_node_that_takes_no_more_connections_is_waited_for() {
     let (listener, url) = mute().await;
@@ -444,8 +444,7 @@ async fn answer_of_a_node_that_takes_no_more_connections_is_waited_for() {
     let asking = tokio::spawn(async move { client.database("s").exec("INSERT").await });
     let (mut stream, _) = listener.accept().await.unwrap();
     drop(listener);
-    // As long as it takes another client to give a silent node up, which began later: by then this one has
-    // been asked for a sign of life as well.
+    // Wait until a second client, started later, has given up on a silent node. By then the first client has tried a health check too.
     let (_silent, url) = mute().await;
     let third = MockServer::start([fine()]).await;
     let other = quick(Client::builder(url)).url(third.url());
@@ -474,7 +473,7 @@ async fn name_that_would_leave_its_path_is_not_sent() {
     assert!(server.requests().is_empty());
 }
 
-/// At stake: a build without TLS says so, and one with it needs nothing else from the program.
+/// Without the `tls` feature an HTTPS URL is an error. With it, the application needs no further setup.
 #[test]
 fn https_needs_the_feature_and_nothing_else() {
     let built = Client::builder("https://db.example").build();

@@ -1,4 +1,4 @@
-//! The client against a scripted server: what it sends, what it concludes.
+//! Tests the client against a scripted server: the requests it sends, and how it interprets responses.
 
 #![allow(clippy::unwrap_used)] // A test may stop at the first surprise.
 

@@ -1,4 +1,4 @@
-//! A server that answers by script and remembers what it was asked.
+//! A mock server that sends scripted responses and records the requests.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -23,21 +23,21 @@ use tokio::sync::{Notify, oneshot, watch};
 
 /// What the server does with one request.
 pub(crate) enum Reply {
-    /// Answers.
+    /// Sends this response.
     Answer {
         status: u16,
         headers: Vec<(&'static str, String)>,
         body: String,
     },
-    /// Answers once the gate opens.
+    /// Sends the inner reply once the test notifies.
     AnswerAfter(Arc<Notify>, Box<Reply>),
-    /// Drops the connection without a word.
+    /// Drops the connection without a response.
     Disconnect,
-    /// Sends a good head and half a body.
+    /// Sends success headers and half a body.
     Truncated,
-    /// Sends a good head with this bookmark, half a body, and then nothing more.
+    /// Sends success headers with this bookmark and half a body, and then stalls.
     Stall(String),
-    /// Sends a good head and this, and once the gate opens the rest. Without a rest the connection breaks.
+    /// Sends success headers and the first string, and once notified the second. If that is `None`, the connection breaks.
     InTwoParts(String, Arc<Notify>, Option<String>),
     /// Never answers.
     Silence,
@@ -66,7 +66,7 @@ impl Reply {
         .with("tidemark-served-by", "WEUR/primary/0000000000000001")
     }
 
-    /// A failure as a node words it.
+    /// An error response in a node's format.
     pub(crate) fn failure(status: u16, kind: &str, code: u32, message: &str) -> Self {
         let body = format!(
             r#"{{"result":null,"success":false,"messages":[],
@@ -80,7 +80,7 @@ impl Reply {
         .with("tidemark-failure", kind)
     }
 
-    /// A page of something that is no node.
+    /// A response without Tidemark's headers, as a proxy would send.
     pub(crate) fn foreign(status: u16, body: &str) -> Self {
         Self::Answer {
             status,
@@ -123,7 +123,7 @@ pub(crate) struct MockServer {
 struct Shared {
     script: Mutex<VecDeque<Reply>>,
     asked: Mutex<Vec<Request>>,
-    /// How often a sign of life was asked for.
+    /// Number of health checks received.
     health_checks: watch::Sender<usize>,
     identity: Mutex<Identity>,
     map: Mutex<Option<String>>,
@@ -196,12 +196,12 @@ impl MockServer {
         self.shared.saw_a_token.load(Ordering::Relaxed)
     }
 
-    /// Everything that was asked so far, in order of arrival.
+    /// All requests received so far, in order of arrival.
     pub(crate) fn requests(&self) -> Vec<Request> {
         self.shared.asked.lock().unwrap().clone()
     }
 
-    /// Waits until so many requests have arrived.
+    /// Waits until `count` requests have arrived.
     pub(crate) async fn until_requests(&self, count: usize) {
         let arrived = async {
             while self.shared.asked.lock().unwrap().len() < count {
@@ -213,7 +213,7 @@ impl MockServer {
             .unwrap();
     }
 
-    /// Waits until a sign of life was asked for so often.
+    /// Waits until `count` health checks have arrived.
     pub(crate) async fn until_health_checks(&self, count: usize) {
         let mut asked = self.shared.health_checks.subscribe();
         let often = asked.wait_for(|asked| *asked >= count);
@@ -266,21 +266,21 @@ pub(crate) fn quick(builder: ClientBuilder) -> ClientBuilder {
         .backoff(Duration::from_millis(1), Duration::from_millis(5))
 }
 
-/// Lets this time pass at once. A test calls it when a call has got as far as it should before its deadline.
+/// Advances tokio's clock by `time`. Lets a test expire a call's deadline at a chosen point.
 pub(crate) async fn skip(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
     tokio::time::resume();
 }
 
-/// URL of a machine that takes connections and never says a word: its process is stopped, or its power gone.
+/// A listener, and its URL, that accepts connections but never responds, like a frozen node.
 pub(crate) async fn mute() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     (listener, url)
 }
 
-/// URL of a port where nobody listens.
+/// URL of a closed port.
 pub(crate) async fn nobody() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
@@ -296,7 +296,7 @@ async fn serve(
 ) -> Response {
     let body = String::from_utf8(body.to_vec()).unwrap();
     let reply = {
-        // Both at once, so that the nth request gets the nth reply.
+        // Record the request and take its reply under one lock, so that the nth request gets the nth reply.
         let mut asked = shared.asked.lock().unwrap();
         asked.push(Request {
             method,

@@ -1,4 +1,4 @@
-//! At stake: requests go to the nearest node that can answer them, and the token to nobody else.
+//! Requests go to the nearest available node, and the token is never sent to another server.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ fn fine() -> Reply {
     Reply::rows(BOOKMARK, &["n"], &["[1]"])
 }
 
-/// A node of this number, so far away.
+/// Starts a mock node with the id `number`, whose probes take `far`.
 async fn node(number: u64, far: Duration, script: impl IntoIterator<Item = Reply>) -> MockServer {
     let node = MockServer::start(script).await;
     node.set_identity(&format!("WEUR/replica/{number:016x}"), CLUSTER, far);
@@ -43,7 +43,7 @@ fn nearest(given: &MockServer) -> Client {
     client.build().unwrap()
 }
 
-/// Looks until the client has found this order and asks the first. A busy machine can make a near node seem far for a while.
+/// Probes until the client ranks the nodes in `order` and uses the first. Load can make a near node seem far for a while.
 async fn look_until(client: &Client, order: &[&MockServer]) {
     let wanted = Vec::from_iter(order.iter().map(|node| node.url()));
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -66,7 +66,7 @@ async fn nearest_node_of_the_map_is_asked_and_the_session_goes_along() {
     let client = nearest(&given);
     let session = client.database("s").session(SessionStart::Unconstrained);
 
-    // The first request does not wait for a look.
+    // The first request does not wait for a probe round.
     session.exec("INSERT").await.unwrap();
     assert_eq!(given.requests().len(), 1);
 
@@ -101,13 +101,13 @@ async fn node_that_fails_hands_over_to_the_next_nearest_within_the_request() {
     let database = client.database("s");
     let answers = database.exec("INSERT").await.unwrap();
     assert_eq!(answers.attempts, 2);
-    // And the one that answered is kept.
+    // The client stays with the node that answered.
     assert_eq!(database.exec("INSERT").await.unwrap().attempts, 1);
     let asked = [&near, &middle, &given].map(|node| node.requests().len());
     assert_eq!(asked, [1, 2, 0]);
 }
 
-/// At stake: nearer nodes that are dead would take turns until the deadline, although a far one answers.
+/// Retries must not alternate between dead nearby nodes until the deadline while a distant node is available.
 #[tokio::test]
 async fn request_that_is_tried_again_goes_on_looking() {
     let unable = || Reply::failure(503, "unavailable", 7905, "no primary");
@@ -127,7 +127,7 @@ async fn request_that_is_tried_again_goes_on_looking() {
     answered.unwrap();
 }
 
-/// At stake: what a map says of addresses is true within the cluster, and not everywhere else.
+/// The map's addresses are valid inside the cluster's network. From outside they may lead nowhere, or to other servers.
 #[tokio::test]
 async fn addresses_that_lead_nowhere_or_to_others_get_no_token_and_cost_no_request_anything() {
     let given = node(1, FAR, [fine(), fine()]).await;

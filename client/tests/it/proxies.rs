@@ -79,7 +79,7 @@ async fn compressed_answer_is_read_whole_and_within_the_limit_or_not_at_all() {
     assert!(matches!(cut, Err(Error::Unknown { .. })));
 }
 
-/// Sends a write of so many bytes to a proxy that reads its beginning, answers, and hangs up.
+/// Sends a write of `bytes` bytes to a proxy that reads its beginning, answers, and hangs up.
 async fn cut_off(bytes: usize, answer: &'static str) -> Error {
     let (listener, url) = mute().await;
     tokio::spawn(async move {

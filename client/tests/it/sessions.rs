@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 use crate::mock_server::{MockServer, Reply, quick, skip};
 
-/// Well-formed, of age `seq`.
+/// A well-formed bookmark with the sequence number `seq`.
 fn bookmark(seq: u32) -> String {
     format!("00000001-00000000-{seq:08x}-{:032x}", 0xfeed_beef_u32)
 }
@@ -151,7 +151,7 @@ async fn handed_over_bookmark_is_not_undercut_by_an_older_answer() {
     assert_eq!(session.bookmark(), Some(bookmark(6)));
 }
 
-/// A text greater than every bookmark would otherwise be sent for ever.
+/// If the session kept an invalid text that sorts after every bookmark, it would send that text for ever.
 #[tokio::test]
 async fn text_that_is_no_bookmark_is_sent_once_and_then_forgotten() {
     let server = MockServer::start([answer(1), answer(2)]).await;

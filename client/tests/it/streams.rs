@@ -10,12 +10,12 @@ use crate::mock_server::{MockServer, Reply, quick};
 
 const BEGINNING: &str = r#"{"result":[{"results":{"columns":["n"],"rows":["#;
 
-/// Rows that are more than what is waited for.
+/// The start of a response with more rows than the client buffers before it streams.
 fn many_rows() -> String {
     format!("{BEGINNING}{}", "[1],".repeat(100_000))
 }
 
-/// Reads until that fails.
+/// Reads rows until an error occurs, and returns the error.
 async fn fault(answer: &mut AnswerStream) -> Error {
     answer.next_result().await.unwrap();
     loop {
@@ -63,7 +63,7 @@ async fn answer_that_breaks_off_took_effect_and_is_not_asked_for_again() {
     assert_eq!(server.requests().len(), 1);
 }
 
-/// What is short is whole before anything of it is given away, so a broken try is made again.
+/// A short response is buffered whole before the caller sees any of it, so a truncated one can be retried.
 #[tokio::test]
 async fn short_answer_that_breaks_off_is_asked_for_again() {
     let rows = Reply::rows("b", &["n"], &["[7]"]);

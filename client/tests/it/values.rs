@@ -1,4 +1,4 @@
-//! At stake: what is bound comes back, to the bit and to the storage class.
+//! A bound value must come back with the same bits and the same storage class.
 
 use std::sync::LazyLock;
 

@@ -165,7 +165,7 @@ async fn watch_resumes_elsewhere_with_its_bookmark_and_etag() {
     peer.state(3, &equal).await;
     assert_eq!(next(&mut watch).await, "[7] at 3");
 
-    // A short cut is not reported, and neither is the equal answer after it.
+    // A brief disconnect is not reported, and neither is the unchanged result after it.
     drop(peer);
     let mut peer = third.await;
     peer.state(4, &equal).await;

@@ -1,7 +1,7 @@
-//! Bounds what one user takes of this node, however many tokens and connections they have.
+//! Per-user rate and concurrency limits at this node, across all of a user's tokens and connections.
 //!
-//! Each rate is a point in time up to which the user's allowance is spent. A call, or processor time, moves that point forward.
-//! The time of a call is known only afterwards, so it delays the next ones.
+//! Each rate is tracked as the time up to which the user's allowance is spent. Calls and CPU time move it forward. A call's CPU time
+//! is known only afterwards, so it delays the next calls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use tokio::time::Instant;
 
 use crate::settings::UserLimits;
 
-/// The allowance of this much time may be spent at once. By default that is enough to begin all watches of a user.
+/// A user may spend this period's allowance in one burst. By default that is enough to start all of their watches.
 const BURST: Duration = Duration::from_secs(6);
-/// No user waits longer, however much they have taken.
+/// The longest time for which a user is throttled, however much CPU time they have used.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The size of the answers of all of a user's live queries.
+/// The limit on the total result size of a user's live queries.
 const HELD_BYTES_MAX: usize = 16 << 20;
 const ACCOUNTS_MIN: usize = 1024;
 
-/// What a user does at a node.
+/// A kind of user activity with its own concurrency limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Activity {
     Call,
@@ -37,7 +37,7 @@ pub enum Activity {
 pub struct Account {
     limits: UserLimits,
     state: Mutex<State>,
-    /// The user has taken more than their share of the processor.
+    /// Notified when the user exceeds their CPU share.
     spent: Notify,
 }
 
@@ -45,7 +45,7 @@ pub struct Account {
 struct State {
     calls_until: Instant,
     time_until: Instant,
-    /// How many of each [`Activity`] are going on.
+    /// How many of each [`Activity`] are in progress.
     open: [usize; 3],
     /// The size of the answers of all live queries.
     held_bytes: usize,
@@ -62,7 +62,7 @@ pub(crate) struct Accounts(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     accounts: HashMap<String, Arc<Account>>,
-    /// The number that was left when the idle ones were last dropped.
+    /// The number of accounts left after the last eviction of idle ones.
     kept: usize,
 }
 
@@ -108,7 +108,7 @@ impl Account {
         }
     }
 
-    /// Notes that the answers of one socket have `new` bytes instead of `old`. Fails if they grow beyond the user's limit.
+    /// Records that one socket's live results changed from `old` to `new` bytes. Fails if they grow beyond the user's limit.
     pub fn hold(&self, old: usize, new: usize) -> Result<(), Failure> {
         let mut state = self.state.lock();
         let total = state.held_bytes - old + new;
@@ -120,7 +120,7 @@ impl Account {
         Ok(())
     }
 
-    /// Fails if the user has taken more than their share of the processor.
+    /// Fails if the user has exceeded their CPU share.
     pub fn check_time(&self) -> Result<(), Failure> {
         within(
             self.state.lock().time_until,

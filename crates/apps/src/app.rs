@@ -28,22 +28,22 @@ pub struct Apps {
     test_users: Option<Arc<TestUsers>>,
 }
 
-/// One issuer, and the databases that its users reach.
+/// One token issuer, and the databases that its users may access.
 #[derive(derive_more::Debug)]
 #[debug("App({name})")]
 pub struct App {
     pub name: String,
-    /// The names of the claims that it reads besides the subject, or JSON pointers to them, as a JSON array in ASCII. With
+    /// The names of the claims that the app reads besides the subject, or JSON pointers to them, as a JSON array in ASCII. With
     /// these, a client can tell a renewed token from one for another organisation.
     pub claims_json: String,
     pub(crate) settings: Settings,
-    /// An app that has only test users has none. Apps with the same source of keys share them.
+    /// The issuer's keys, shared by apps with the same key source. `None` if the app has only test users.
     pub(crate) keys: Option<Arc<Keys>>,
-    /// The file of its authorities, and what that had. Apps that share their keys may name different files.
+    /// The path and content of the CA certificate file. Apps that share their keys may name different files.
     authorities: Option<(PathBuf, Vec<u8>)>,
     pub(crate) test_users: Option<Arc<TestUsers>>,
     pub(crate) accounts: Accounts,
-    /// The file no longer has these settings, so what they have admitted must be checked anew.
+    /// Set once a reload has changed or removed this app. Users that it admitted must then be checked again.
     pub(crate) is_replaced: AtomicBool,
 }
 
@@ -72,7 +72,7 @@ impl Apps {
         Ok(())
     }
 
-    /// Reads the files that the apps name again, whenever the authorities of this app change.
+    /// Reloads the files that the apps refer to whenever this app's CA certificate file changes.
     async fn follow_authorities(&self, app: &App) {
         if let Some((path, content)) = &app.authorities {
             follow_files(&[path], vec![content.clone()], |_| {
@@ -89,7 +89,7 @@ impl Apps {
             .expect("all of its apps are in effect");
     }
 
-    /// An app whose settings are in effect never fails this, so that its broken file holds up no other app's change.
+    /// Replaces the apps with those in `text`. An unchanged app never fails, so its broken key file blocks no other app's change.
     fn apply(&self, path: &Path, text: &str) -> Result<(), String> {
         let folder = path.parent().unwrap_or(Path::new(""));
         let (old, mut all) = (self.all.borrow().clone(), BTreeMap::<_, Arc<App>>::new());
@@ -128,7 +128,7 @@ impl Apps {
             };
             all.insert(name, app);
         }
-        // Any change makes all apps fetch their keys again.
+        // Publish nothing if no app changed, because that would make all apps fetch their keys again.
         if all
             .values()
             .map(Arc::as_ptr)
@@ -148,7 +148,7 @@ impl Apps {
         let mut changes = self.all.subscribe();
         loop {
             let apps = Vec::from_iter(changes.borrow_and_update().values().cloned());
-            // One of the apps that share their keys fetches them.
+            // Fetch each key source once, even if several apps share it.
             let with_keys = apps
                 .iter()
                 .filter_map(|app| Some((app, app.keys.as_ref()?)));
@@ -179,7 +179,7 @@ impl App {
         &self.settings.limits
     }
 
-    /// Returns the template from which its databases are created on first use.
+    /// Returns the template from which the app's databases are created on first use.
     pub fn template(&self) -> Option<&str> {
         self.settings.template.as_deref()
     }
@@ -229,7 +229,7 @@ mod tests {
         );
     }
 
-    /// At stake: a key that the issuer has withdrawn, and that still opens an app which is seldom used.
+    /// Without sharing, a rarely used app could still accept a key that the issuer has withdrawn.
     #[test]
     fn apps_with_one_source_share_its_keys_also_across_changes() {
         let apps = Apps::default();

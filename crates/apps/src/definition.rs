@@ -14,36 +14,36 @@ use tidemark_protocol::{Failure, FailureKind, Statement, Value};
 use crate::statements::{VIEW, parse_statements};
 use crate::values::{self, Claims, Declared};
 
-/// The only column of a condition.
+/// The name of the only result column of a condition's SELECT.
 const CONDITION: &str = "tidemark_condition";
-/// The invalid JSON path. It tells an unmet condition from an error in the SELECT that the condition contains.
+/// The invalid JSON path that an unmet condition fails with. It distinguishes that from other errors in the SELECT.
 const UNMET: &str = "tidemark: the condition is not met";
 
-/// What a name stands for. A *read* is a single SELECT, and anything else is a *write*.
+/// The definition of a named statement. A *read* is a single SELECT, and anything else is a *write*.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Definition {
     pub name: String,
-    /// Its text in the view.
+    /// The definition's text, as stored in the view `tidemark_statements`.
     pub source: String,
-    /// The line of its name.
+    /// The line number of the `-- name:` comment.
     pub line: usize,
     pub arguments: Vec<Declared>,
-    /// The columns whose types it declares. Only generated types use them.
+    /// The result columns declared with `-- returns:`. Only type generation uses them.
     pub returns: Vec<Declared>,
-    /// As a live query it runs at this interval.
+    /// The interval at which the statement reruns as a live query.
     pub every: Option<Duration>,
-    /// There is at least one.
+    /// The SQL statements. Never empty.
     pub steps: Vec<Step>,
 }
 
 /// One SQL statement of a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// Its parameters are numbered, and it has no comments.
+    /// The SQL, with numbered parameters and without comments.
     pub sql: String,
     pub line: usize,
     pub only_reads: bool,
-    /// The word that the caller gets unless it returns or changes a row.
+    /// The error word of `-- require:`, which the caller gets if the statement returns or changes no row.
     pub require: Option<String>,
     pub(crate) sources: Vec<Source>,
 }
@@ -59,12 +59,12 @@ pub(crate) enum Source {
 #[derive(Debug)]
 pub struct Transaction<'d> {
     pub statements: Vec<Statement>,
-    /// The word of each statement that is the condition of a `require`.
+    /// For each statement that checks a `require`, the error word to return if it fails.
     words: Vec<Option<&'d str>>,
 }
 
 impl Definition {
-    /// Reads a row of the view.
+    /// Parses a row of the view `tidemark_statements`.
     pub fn of_source(name: &str, source: &str) -> Result<Self, String> {
         let definitions = parse_statements(source).map_err(|error| error.to_string())?;
         match <[Self; 1]>::try_from(definitions) {
@@ -77,7 +77,7 @@ impl Definition {
         }
     }
 
-    /// Returns the query for the source of a name.
+    /// Returns the query that selects the source text of the statement `name`.
     pub fn lookup(name: &str) -> Statement {
         Statement {
             sql: format!("SELECT source FROM main.{VIEW} WHERE name = ?1"),
@@ -89,7 +89,7 @@ impl Definition {
         matches!(&self.steps[..], [step] if step.only_reads && step.require.is_none())
     }
 
-    /// Returns the names of the claims that it uses.
+    /// Returns the names of the token claims that the definition uses.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
         let sources = self.steps.iter().flat_map(|step| &step.sources);
         sources.filter_map(|source| match source {
@@ -121,7 +121,7 @@ impl Definition {
         self.steps[0].bind(&values::arguments(&self.arguments, arguments)?, claims)
     }
 
-    /// Binds all statements, behind the precondition.
+    /// Binds all statements, and puts the precondition first.
     pub fn bind(&self, arguments: &[u8], claims: &Claims) -> Result<Transaction<'_>, Failure> {
         let arguments = values::arguments(&self.arguments, arguments)?;
         let mut all = vec![(self.precondition(), None)];
@@ -179,7 +179,7 @@ impl<'d> Transaction<'d> {
         }
     }
 
-    /// Returns the word of the `require` that has caused a failure. Fails with [`Precondition::unmet`] if that has caused it.
+    /// Returns the error word of the `require` that caused `failure`. Fails with [`Precondition::unmet`] if the precondition did.
     pub fn refusal(&self, failure: &Failure) -> Result<Option<&'d str>, Failure> {
         match failure.text.filter(|_| failure.kind == FailureKind::Sql) {
             Some(0) => Err(Precondition::unmet()),
@@ -195,8 +195,8 @@ fn condition(is_unmet: &str) -> String {
     format!("SELECT json_type('0', iif({is_unmet}, '{UNMET}', NULL)) AS {CONDITION}")
 }
 
-/// Returns the columns and rows of a call's last statement, from D1's results with arrays. It needs no definition, because a
-/// repeated answer may be of an earlier one. `None`: the answer was not kept.
+/// Returns the columns and rows of a call's last statement, from D1 results in array form. Takes no definition, because a replayed
+/// response may come from an older one. `None`: the response was not stored.
 pub fn last_rows(results: &[u8]) -> Option<&str> {
     #[derive(Deserialize)]
     struct Element<'a> {

@@ -1,6 +1,6 @@
-//! Finds a `require` that cannot fail, because its statement has a row whatever the database holds.
+//! Detects a `require` that can never fail, because its statement yields a row whatever the database holds.
 //!
-//! It judges by the form of the SQL, and objects only if it is certain. What it does not understand counts as able to fail.
+//! The check is syntactic, and reports only certain cases. SQL that it does not understand counts as able to fail.
 
 mod syntax;
 #[cfg(test)]
@@ -27,7 +27,7 @@ const AGGREGATES: [&str; 12] = [
     "sum",
     "total",
 ];
-/// So many queries and parentheses are looked into for one statement. That also ends the recursion of a table that is defined by itself.
+/// The most subqueries and parentheses inspected per statement. This also bounds the recursion into a recursive table.
 const DESCENTS_MAX: usize = 100;
 
 /// What is wrong with a `require`. Each text says how to write it instead.
@@ -51,7 +51,7 @@ pub enum GuardFlaw {
 }
 
 impl Step {
-    /// Checks its `require`, if it has one. `views` has the name and the CREATE statement of each view that is known.
+    /// Checks the step's `require`, if any. `views` has the name and the CREATE statement of each known view.
     pub fn guard_flaw(&self, views: &[(String, String)]) -> Option<GuardFlaw> {
         self.require.as_ref()?;
         let statement = parse(&self.sql)?;
@@ -75,14 +75,14 @@ impl Step {
     }
 }
 
-/// What the names in a FROM clause can stand for. Each method answers whether something holds in every database.
+/// The views and WITH tables that a FROM clause can name. Each method returns whether a property holds in every database.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     views: &'a [(String, String)],
     /// The tables of the nearest WITH clause.
     tables: &'a [Table<'a>],
     outer: Option<&'a Scope<'a>>,
-    /// How many queries and parentheses were looked into so far.
+    /// The number of subqueries and parentheses inspected so far.
     descents: &'a Cell<usize>,
 }
 
@@ -180,7 +180,7 @@ impl<'a> Scope<'a> {
     }
 
     fn holds(&self, condition: &[Item<'_>]) -> bool {
-        // An OR between CASE and END is not one of the whole condition.
+        // Give up on CASE: an OR between CASE and END does not split the whole condition.
         let all_hold = |terms| {
             split(terms, &["AND"])
                 .into_iter()
@@ -250,7 +250,7 @@ fn is_condition(items: &[Item<'_>]) -> bool {
         "BETWEEN", "EXISTS", "GLOB", "IN", "IS", "LIKE", "NOT", "<", "=", ">",
     ];
     const WRAPPERS: [&str; 6] = ["ALL", "CAST", "DISTINCT", "coalesce", "ifnull", "nullif"];
-    // With one of JSON's arrows, `>` need not be a comparison.
+    // `>` may be part of the JSON operator `->` or `->>`, and not a comparison.
     let has_arrow = items.windows(2).any(|it| it[0].is("-") && it[1].is(">"));
     if items
         .iter()

@@ -15,7 +15,7 @@ use serde::Deserialize;
 const KEYS_MAX: usize = 256;
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 
-/// The keys of a set that can verify tokens here. Sets may list others too, such as keys for encryption.
+/// The keys of a JSON Web Key Set that can verify tokens. Other keys, such as those for encryption, are left out.
 #[derive(Debug)]
 pub struct KeySet(Vec<Arc<Key>>);
 
@@ -49,7 +49,7 @@ struct Listed {
     e: Option<String>,
     x: Option<String>,
     y: Option<String>,
-    /// The private part. Whoever can read the set could sign with such a key.
+    /// The private key. A key that has it is ignored, because any reader of the set could sign tokens with it.
     d: Option<String>,
 }
 
@@ -80,7 +80,7 @@ impl KeySet {
         self.0.is_empty()
     }
 
-    /// Returns the key with this id. A token without an id is accepted only if the set leaves no choice.
+    /// Returns the key with this id. A token without an id is accepted only if the set has exactly one key.
     pub(crate) fn find(&self, id: Option<&str>, algorithm: &str) -> Option<&Arc<Key>> {
         let mut named = self
             .0

@@ -1,7 +1,7 @@
 //! Keeps an issuer's keys up to date, also through its outages and this node's restarts.
 //!
-//! One task fetches, so a client that goes away cannot cancel a fetch. It fetches at an interval, and when a token names an
-//! unknown key, but never twice within [`PAUSE`]. The last good set is kept on disk, and counts for a day.
+//! One task fetches, so a client that goes away cannot cancel a fetch. It fetches at an interval, and when a token names an unknown
+//! key, but never twice within [`PAUSE`]. The last good set is kept on disk, and stays valid for a day.
 //!
 //! Trap: a stored set that no task renews may have a key that the issuer has withdrawn since. So it is discarded as soon as no app
 //! has its source, or a newer set cannot replace it.
@@ -40,7 +40,7 @@ pub(crate) enum KeySource {
 }
 
 impl KeySource {
-    /// Returns the file of the authorities, with the content that this source trusts.
+    /// Returns the path of the CA certificate file, and the content that this source trusts.
     pub(crate) fn authorities(&self) -> Option<(PathBuf, Vec<u8>)> {
         match self {
             Self::Url { trust, .. } => trust.first_read().cloned(),
@@ -48,7 +48,7 @@ impl KeySource {
         }
     }
 
-    /// Returns the name under which a set is stored. It differs between sources, also if only the content of the authorities does.
+    /// Returns the name of the key set's cache file. It differs between sources, even if only their CA certificates differ.
     fn name(&self) -> String {
         crate::short_hash(&match self {
             Self::Url { url, trust } => {
@@ -63,7 +63,7 @@ impl KeySource {
 #[derive(Debug)]
 pub(crate) struct Keys {
     source: KeySource,
-    /// Keys with the same name have the same source.
+    /// A hash that identifies the source. It is also the name of the cache file.
     pub(crate) name: String,
     /// The last good set, and when it was fetched, in milliseconds since 1970.
     current: ArcSwapOption<(KeySet, u64)>,
@@ -72,11 +72,11 @@ pub(crate) struct Keys {
     wanted: Notify,
 }
 
-/// The content of the file on this node's disk.
+/// A key set as cached on this node's disk.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     fetched_ms: u64,
-    /// The issuer's answer.
+    /// The JSON that the issuer returned.
     set: String,
 }
 
@@ -111,7 +111,7 @@ impl Keys {
             return Err(unavailable());
         }
         self.wanted.notify_waiters();
-        // The stored set may arrive first.
+        // The key set cached on disk may be loaded before the fetch ends.
         let ended = fetches.wait_for(|now| *now != last || known().is_some());
         let has_ended = timeout(2 * FETCH_WAIT, ended).await.is_ok();
         let is_fresh = has_ended
@@ -124,7 +124,7 @@ impl Keys {
         })
     }
 
-    /// Fails unless a key that has verified a token still counts.
+    /// Fails unless `key`, which verified a token earlier, is still valid.
     pub(crate) fn check(&self, key: &Arc<Key>, now_ms: u64) -> Result<(), Failure> {
         match self.with_set(now_ms, |set| set.has(key)) {
             Some(true) => Ok(()),
@@ -141,7 +141,7 @@ impl Keys {
         (now_ms.abs_diff(*fetched_ms) < KEPT_MS).then(|| read(set))
     }
 
-    /// Fetches the keys of the app `name` for ever. A set from a URL is stored in `folder`.
+    /// Refreshes the keys of the app `name` forever. A key set from a URL is cached in `folder`.
     pub(crate) async fn keep(
         &self,
         name: &str,
@@ -194,7 +194,7 @@ impl Keys {
                     None
                 }
             };
-            // A request that finds the pause over must not go unheard.
+            // Subscribe before sleeping, so that a fetch requested just as the pause ends is not missed.
             let wanted = self.wanted.notified();
             self.last_fetch
                 .send_replace(Some((ended, stored.is_some())));
@@ -232,7 +232,7 @@ impl Keys {
     }
 }
 
-/// It shows no certificate of this node, and follows no redirect.
+/// Downloads a key set. Sends no client certificate, and follows no redirect.
 async fn get(url: &Uri, trust: &Trust) -> Result<Vec<u8>, String> {
     let options = HttpOptions {
         connect_wait: FETCH_WAIT,
@@ -257,7 +257,7 @@ async fn get(url: &Uri, trust: &Trust) -> Result<Vec<u8>, String> {
     }
 }
 
-/// A file that cannot be read only means that the issuer is needed.
+/// Reads a cached key set. Errors are ignored, since the set can be fetched from the issuer.
 fn read(file: &DiskPath) -> Option<Stored> {
     serde_json::from_slice(&if_there(file.read()).ok()??).ok()
 }
@@ -270,7 +270,7 @@ fn load(file: &DiskPath) -> Option<(KeySet, u64)> {
     ))
 }
 
-/// Discards the stored sets that have none of these names.
+/// Discards the cached key sets that are not in `names`.
 pub(crate) fn discard_others(folder: &DiskPath, names: &[String]) -> std::io::Result<()> {
     let files = if_there(folder.list())?.unwrap_or_default();
     let others = files
@@ -279,7 +279,7 @@ pub(crate) fn discard_others(folder: &DiskPath, names: &[String]) -> std::io::Re
     others.map(discard).fold(Ok(()), Result::and)
 }
 
-/// Does so durably. A file in a folder that is read-only can still be emptied.
+/// Durably removes a cached key set. If that fails, as in a read-only folder, empties the file instead.
 fn discard(file: &DiskPath) -> std::io::Result<()> {
     match file.remove_file() {
         Ok(()) => file.parent().expect("it is in a folder").sync(),
@@ -297,7 +297,7 @@ fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
 
 fn write(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
     let folder = file.parent().expect("it is in a folder");
-    // On a voter, a write to a full disk would wait and take from the reserve.
+    // Fail early on a full disk: on a voter, the write would block and use up reserved space.
     if folder
         .parent()
         .is_some_and(|it| it.space().is_ok_and(|space| space.for_growth() == 0))

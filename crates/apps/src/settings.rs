@@ -16,7 +16,7 @@ use crate::key_set::KeySet;
 use crate::keys::KeySource;
 use crate::statements::check_name;
 
-/// Stands for any hexadecimal digit in the shape of a database's name.
+/// The wildcard for one hexadecimal digit in a pattern of database names.
 const ANY_DIGIT: &str = "?";
 
 type Required = BTreeMap<String, Json>;
@@ -25,16 +25,16 @@ type MappedClaims = BTreeMap<String, String>;
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Settings {
-    /// Only an app for test users may lack it.
+    /// The token issuer. Only an app for test users may omit it.
     pub(crate) issuer: Option<String>,
     keys: Option<String>,
     authorities: Option<PathBuf>,
     /// The `typ` that a token's header must have.
     pub(crate) token_type: Option<TokenType>,
-    /// A claim must have this value, or one of these.
+    /// The required claims, each with its allowed value or list of values.
     #[serde(default)]
     pub(crate) require: Required,
-    /// Where the token has each claim that statements may use, besides `sub`.
+    /// Maps each claim that statements may use, besides `sub`, to its name or JSON pointer in the token.
     #[serde(default)]
     pub(crate) claims: MappedClaims,
     database: String,
@@ -43,7 +43,7 @@ pub(crate) struct Settings {
     pub(crate) limits: UserLimits,
 }
 
-/// The types of tokens that open an app. An issuer signs other things with the same key, such as `logout+jwt`.
+/// The types of tokens that an app accepts. An issuer signs other things with the same key, such as `logout+jwt`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 pub(crate) enum TokenType {
     #[serde(rename = "JWT")]
@@ -53,7 +53,7 @@ pub(crate) enum TokenType {
     Access,
 }
 
-/// What one user may take of one node.
+/// The resource limits of one user at one node.
 #[derive(Clone, Copy, PartialEq, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct UserLimits {
@@ -107,7 +107,7 @@ pub(crate) fn parse(
 }
 
 impl Settings {
-    /// Says how the users of the app `name` could get at the data of this app's users, if they could.
+    /// Describes how users of the app `name` could access the data of this app's users. `None` if they cannot.
     fn clash_with(&self, name: &str, other: &Self) -> Option<String> {
         let is_by_claims = other.database.contains('{') && self.database.contains('{');
         let fills_template = self
@@ -135,7 +135,7 @@ impl Settings {
         }
     }
 
-    /// Returns what decides who the app's users are.
+    /// Returns the settings that determine who the app's users are.
     fn users(&self) -> (Option<&str>, Option<TokenType>, &Required, &MappedClaims) {
         let issuer = self.issuer.as_deref();
         (issuer, self.token_type, &self.require, &self.claims)
@@ -206,7 +206,7 @@ impl Settings {
         claim: impl Fn(&str) -> Option<&'t Json>,
     ) -> Result<String, Failure> {
         let name = self.database_with(|name| match claim(name)? {
-            // Unrelated users may both have `false`, or an empty list, also as a text.
+            // Refuse values that unrelated users may share, such as `false` or an empty list, even if encoded as a string.
             Json::String(text) if !text.is_empty() && !text.starts_with(['[', '{']) => {
                 Some(crate::short_hash(text))
             }
@@ -219,7 +219,7 @@ impl Settings {
         })
     }
 
-    /// Lists where tokens have the mapped claims. A test user's token has each under the name that statements use.
+    /// Lists the mapped claims' names or JSON pointers in a token. A test user's token uses the names that statements use.
     pub(crate) fn claims_json(&self, has_test_users: bool) -> String {
         let of_test_users = self.claims.keys().filter(|_| has_test_users);
         let places: Json = self.claims.values().chain(of_test_users).cloned().collect();
@@ -230,7 +230,7 @@ impl Settings {
         places.to_string().encode_utf16().map(escape).collect()
     }
 
-    /// Replaces each `{claim}` in the database's name. The error is the claim that `digits` does not know.
+    /// Replaces each `{claim}` in the database's name. The error is the claim for which `digits` returned `None`.
     fn database_with(&self, digits: impl Fn(&str) -> Option<String>) -> Result<String, &str> {
         let mut parts = self.database.split('{');
         let mut name = parts.next().unwrap_or_default().to_owned();
@@ -250,7 +250,7 @@ impl Settings {
         shape.unwrap_or_default()
     }
 
-    /// `other` is the name of a database, or the shape of such names.
+    /// Whether this app's database names can match `other`, which is a database name or a pattern of names.
     fn may_reach(&self, other: &str) -> bool {
         let one = self.shape();
         let fits = |shape: u8, byte: u8| {

@@ -9,7 +9,7 @@
 //!
 //! A node reads each source in the view with this same parser, so the rules also hold for a view that was written by hand.
 //!
-//! Trap: the marks are comments, and SQL ignores a misspelt one. So a comment that resembles a mark is an error.
+//! Trap: marks such as `-- require:` are comments, and SQL ignores a misspelt one. So a comment that resembles a mark is an error.
 
 use std::fmt::Write as _;
 
@@ -19,7 +19,7 @@ use tidemark_protocol::sql::{TokenKind, first_token, only_reads};
 use crate::definition::{Definition, Source, Step};
 use crate::values::{Declared, ValueType};
 
-/// The view with the columns `name` and `source`. Unlike a table, it cannot be changed without the right `schema`.
+/// The view that stores the statements, as `name` and `source`. Unlike a table, changing it needs the right `schema`.
 pub const VIEW: &str = "tidemark_statements";
 
 const NAME_BYTES_MAX: usize = 64;
@@ -37,30 +37,30 @@ pub struct StatementsError {
 #[derive(Default)]
 struct Parser<'t> {
     line: usize,
-    /// The file has the mark `shared: all`.
+    /// Whether the file has the line `-- shared: all`.
     shares_all: bool,
     done: Vec<Definition>,
     open: Option<Open>,
     /// The tokens of the statement that is being read, with its spaces.
     tokens: Vec<(TokenKind, &'t str)>,
-    /// The line of the first of these.
+    /// The line number of the first of `tokens`.
     first_line: usize,
 }
 
 /// The definition that is being read.
 struct Open {
     definition: Definition,
-    /// Its text so far is `start..end`.
+    /// The byte range of the definition's text so far is `start..end`.
     start: usize,
     end: usize,
     is_shared: bool,
-    /// The word for the next statement.
+    /// The error word of a `-- require:` that applies to the next statement.
     require: Option<String>,
 }
 
 /// Reads all definitions of a file.
 pub fn parse_statements(text: &str) -> Result<Vec<Definition>, StatementsError> {
-    // A lone CR would not end a comment in SQLite, which would hide the statement behind a mark.
+    // A lone CR does not end a comment in SQLite, so the next statement would become part of the comment.
     let text = &text.replace("\r\n", "\n").replace('\r', "\n");
     let mut parser = Parser {
         line: 1,
@@ -79,7 +79,7 @@ pub fn parse_statements(text: &str) -> Result<Vec<Definition>, StatementsError> 
     Ok(parser.done)
 }
 
-/// Returns the SQL that makes these the only statements of a database.
+/// Returns the SQL that replaces a database's named statements with `definitions`.
 pub fn view_sql(definitions: &[Definition]) -> String {
     let mut sql = format!("DROP VIEW IF EXISTS {VIEW};\n");
     for (index, it) in definitions.iter().enumerate() {
@@ -334,7 +334,7 @@ impl<'t> Parser<'t> {
     }
 }
 
-/// Returns the key and the value of a comment that is a mark. `before` is the text before the comment.
+/// Parses a mark, which is a comment such as `-- name: x`, into key and value. `before` is the text before the comment.
 fn mark<'t>(
     blank: &'t str,
     before: &str,
@@ -352,7 +352,7 @@ fn mark<'t>(
         .trim();
     let (key, value) = comment.split_once(':').unwrap_or((comment, ""));
     let key = key.trim().to_ascii_lowercase();
-    // Behind SQL, a comment describes that SQL.
+    // A mark must be on its own line. A comment after SQL only describes that SQL.
     let before = before.trim_end_matches([' ', '\t', '\u{feff}']);
     let is_own_line = blank.starts_with("--") && (before.is_empty() || before.ends_with('\n'));
     let is_mark = key == "shared"
@@ -368,13 +368,13 @@ fn mark<'t>(
     }
 }
 
-/// Returns an example of the mark that a comment may have been meant as. Ignoring either of these two would remove a guard.
+/// If a comment looks like a misspelt `require:` or `name:`, returns the correct form. Ignoring either would drop a guard.
 fn resembled_mark(comment: &str) -> Option<&'static str> {
     let comment = comment.split("--").next().unwrap_or_default();
     let comment = comment
         .trim_start_matches(['-', '@', '#', '*', ' '])
         .trim_end();
-    // A comma continues a sentence.
+    // Keep a comma in the first word: it indicates prose, not a mark.
     let end = comment.find(|it: char| !it.is_alphanumeric() && it != ',');
     let (first, rest) = comment.split_at(end.unwrap_or(comment.len()));
     let (first, has_colon) = (
@@ -390,7 +390,7 @@ fn resembled_mark(comment: &str) -> Option<&'static str> {
             && (!is_inflected || has_colon || rest.contains(['_', '(']))
     };
     let signature = rest.split_once('(').filter(|it| it.1.ends_with(')'));
-    // Prose that begins with "requirement:" does not go on with one word such as not_a_member.
+    // Catch forms like "requirement: not_a_member". Ordinary prose would not continue with a single such word.
     let is_longer_form = (first.starts_with("requir")
         || strsim::osa_distance(&first, "requirement") <= 1)
         && !rest.contains(' ')

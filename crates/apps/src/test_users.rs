@@ -10,7 +10,7 @@ use tidemark_protocol::Failure;
 use crate::app::App;
 use crate::jwt::{self, Key};
 
-/// The `kid` and the `iss` of these tokens.
+/// The `kid` and the `iss` of test users' tokens.
 pub(crate) const KEY_ID: &str = "tidemark-dev";
 const LIFE_DEFAULT_SECONDS: u64 = 3600;
 

@@ -19,7 +19,7 @@ use crate::test_users;
 use crate::values::{self, Claims};
 
 const TOKEN_BYTES_MAX: usize = 16 << 10;
-/// OpenID Connect allows no longer subject.
+/// OpenID Connect's limit on the length of a subject.
 const SUBJECT_BYTES_MAX: usize = 255;
 /// The issuer's clock may be this much ahead.
 const LEEWAY_MS: u64 = 5000;
@@ -33,10 +33,10 @@ pub struct User {
     pub subject: String,
     /// The subject, and the claims that the app maps.
     pub claims: Claims,
-    /// The name of the only database that the user reaches.
+    /// The name of the only database that the user may access.
     pub database: String,
     pub account: Arc<Account>,
-    /// The issuer's key. A test user has none.
+    /// The issuer's key that signed the token. `None` for a test user.
     key: Option<Arc<Key>>,
     /// When the token expires, in milliseconds since 1970.
     until_ms: u64,
@@ -51,7 +51,7 @@ struct Header {
 }
 
 impl App {
-    /// Returns the user of a token. It may wait for the issuer's keys.
+    /// Verifies a token and returns its user. May wait for the issuer's keys to be fetched.
     pub async fn verify(self: &Arc<Self>, token: &str, now_ms: u64) -> Result<User, Failure> {
         let malformed = || refused("is no signed JSON Web Token");
         let token = Some(token)
@@ -103,7 +103,7 @@ impl App {
                 )));
             }
         }
-        // OpenID Connect's logout tokens may lack a type of their own.
+        // Detect OpenID Connect logout tokens by their `events` claim, since they may have no special `typ`.
         if payload.get("events").is_some_and(Json::is_object) {
             return Err(refused("is made for another purpose (events)"));
         }
@@ -174,7 +174,7 @@ impl Header {
 }
 
 impl User {
-    /// Fails if the token has expired, or its key or its app has gone.
+    /// Fails if the token has expired, its key was withdrawn, or its app's settings have changed.
     pub fn check(&self, now_ms: u64) -> Result<(), Failure> {
         if now_ms >= self.until_ms {
             return Err(refused("has expired"));
@@ -192,7 +192,7 @@ impl User {
         Duration::from_millis(self.until_ms.saturating_sub(now_ms))
     }
 
-    /// Returns the id under which the database remembers a request. With the client's own id, another user could get its answer.
+    /// Scopes a client's request id to this user, so that another user cannot get the stored response by reusing the id.
     pub fn request_id(&self, chosen: RequestId) -> RequestId {
         let identity =
             serde_json::json!([self.app.settings.issuer, self.subject, chosen.to_string()]);
@@ -219,7 +219,7 @@ fn unix_ms(seconds: &Json) -> Option<u64> {
     Some((seconds.as_f64()? * 1000.0) as u64)
 }
 
-/// `reason` completes "The token …".
+/// Builds an authentication failure. `reason` completes "The token …".
 pub(crate) fn refused(reason: &str) -> Failure {
     Failure::new(FailureKind::Unauthenticated, format!("The token {reason}"))
 }

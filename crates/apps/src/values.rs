@@ -8,10 +8,10 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Map, Value as Json};
 use tidemark_protocol::{Failure, Value};
 
-/// The size of a call's arguments, as JSON.
+/// The maximum size of a call's arguments, as JSON.
 pub const ARGUMENTS_BYTES_MAX: usize = 64 << 10;
 
-/// The claims that statements can use, by their names without `$`. None is NULL.
+/// The claims that statements can use, by their names without `$`. No value is NULL.
 pub type Claims = BTreeMap<String, Value>;
 
 /// The type of an argument or of a column.
@@ -32,7 +32,7 @@ pub enum ValueType {
 pub struct Declared {
     pub name: String,
     pub kind: ValueType,
-    /// It may be NULL. Such an argument may also be left out.
+    /// Whether the value may be NULL. An optional argument may also be omitted.
     pub is_optional: bool,
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn claim(json: &Json) -> Option<Value> {
     match json {
         Json::Null => None,
         Json::Bool(truth) => Some((*truth).into()),
-        // A float could round two users' numbers to one.
+        // Accept only integers: as floats, two users' numbers could round to the same value.
         Json::Number(number) => number.as_i64().map(Value::Integer),
         Json::String(text) => (!text.is_empty()).then(|| text.into()),
         Json::Array(_) | Json::Object(_) => Some(Value::Text(json.to_string())),

@@ -1,4 +1,4 @@
-//! Whether one state of a history led to another.
+//! Checks whether one state of a history is an ancestor of another.
 
 use tidemark_protocol::{Position, ShortBookmark, StateChecksum};
 
@@ -7,8 +7,7 @@ use crate::history::History;
 use crate::segment::Segment;
 
 impl History {
-    /// Whether `state` is one of the states that can be rebuilt. `None` means that it lies outside of them, or that the files
-    /// cannot be read.
+    /// Whether the history can rebuild `state`. Returns `None` if `state` is outside the restorable ranges, or if the files cannot be read.
     pub fn contains(&self, state: Position) -> Option<bool> {
         let covers = self.stretches().iter().any(|stretch| {
             let first = stretch.restorable;
@@ -55,8 +54,8 @@ impl History {
         Ok(states)
     }
 
-    /// Whether the transactions that led to `end` went through `state`, an earlier one of the same epoch. `None`: they were not
-    /// kept back to there. Reads two blocks at most.
+    /// Whether `state`, an earlier state of the same epoch, is an ancestor of `end`. Returns `None` if the history does not reach
+    /// back that far. Reads at most two blocks.
     pub fn went_through(
         &self,
         state: Position,

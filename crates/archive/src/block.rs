@@ -1,10 +1,10 @@
 //! A block holds consecutive transactions of one database, compressed together.
 //!
-//! Pages are sorted by number, then by age. A later version of a page is stored as its difference (XOR) to the version
-//! before. Unchanged parts are left out, so the compressor does not go through them. A block can be read without any other
-//! block. Reading and writing both stream: they hold one page, and a few bytes for each other page.
+//! Pages are sorted by number, then by age. A later version of a page is stored as its difference (XOR) to the version before.
+//! Unchanged parts are left out, so the compressor never processes them. A block can be read without any other block. Reading and
+//! writing both stream: they hold one page, and a few bytes for each other page.
 //!
-//! A large block is packed in several frames, which its [`BlockIndex`] lists. The byte table is in
+//! A large block is compressed in several zstd frames, which its [`BlockIndex`] lists. The byte table is in
 //! `docs/internals/formats/history.md`.
 
 mod index;
@@ -22,15 +22,15 @@ pub use self::index::BlockIndex;
 pub(crate) use self::lookup::BlockLookup;
 
 const MAGIC: [u8; 4] = *b"TMHC";
-/// This magic marks a block whose differences have all their parts. Such blocks are read, but no longer written.
+/// The magic of the old block format, whose page diffs include the unchanged parts. It is read, but no longer written.
 const MAGIC_ALL_PARTS: [u8; 4] = *b"TMHB";
 /// The size of a block's header.
 pub const HEADER_BYTES: usize = 72;
 /// A block has at most this many transactions.
 pub const TRANSACTIONS_MAX: usize = 1 << 16;
-/// A block has at most this many pages: those of the largest transaction, and of those that waited before it.
+/// The page limit of a block: enough for the largest transaction and for the transactions buffered before it.
 pub const PAGES_MAX: usize = 2 * (RECORD_BYTES_MAX / PAGE_SIZE);
-/// Differences are mostly zeros, so a higher level gains little.
+/// The zstd compression level. Page diffs are mostly zeros, so a higher level gains little.
 const LEVEL: i32 = 1;
 
 /// The state after a recorded transaction.
@@ -38,11 +38,11 @@ const LEVEL: i32 = 1;
 pub struct Point {
     /// The position of the state.
     pub position: Position,
-    /// When it was committed, in milliseconds since 1970, by a clock that never goes back within a database.
+    /// The commit time, in milliseconds since 1970. It never decreases within a database.
     pub clock_ms: u64,
     /// The number of pages in the database.
     pub pages: u32,
-    /// The client's name for the request that led there.
+    /// The client's id for the request that made the transaction.
     pub request: Option<RequestId>,
 }
 
@@ -53,17 +53,17 @@ pub struct BlockHeader {
     pub packed: u32,
     /// The CRC of the compressed bytes.
     pub packed_crc: u32,
-    /// The state that its first transaction was made on.
+    /// The state before the block's first transaction.
     pub base: Position,
-    /// The state that its last one leads to.
+    /// The state after the block's last transaction.
     pub last: Position,
-    /// The transaction `last` was committed at this time.
+    /// The commit time of the last transaction.
     pub clock_ms: u64,
     /// The number of pages in the database at `last`.
     pub pages: u32,
     /// How many transactions there are.
     pub count: u32,
-    /// Whether its differences have all their parts, and no mask.
+    /// Whether the block has the old format, whose page diffs include the unchanged parts and have no mask.
     pub has_all_parts: bool,
 }
 
@@ -74,7 +74,7 @@ pub enum BlockError {
     /// The header is invalid.
     #[error("no header of a block")]
     Header,
-    /// The packed bytes are not those that were written.
+    /// The compressed bytes do not match their CRC.
     #[error("CRC {got:08x}, expected {expected:08x}")]
     Crc {
         /// The CRC of the bytes.
@@ -85,7 +85,7 @@ pub enum BlockError {
     /// The content contradicts the header, or itself.
     #[error("{0}")]
     Content(&'static str),
-    /// The bytes cannot be unpacked.
+    /// The bytes cannot be decompressed.
     #[error("cannot unpack: {0}")]
     Packing(io::Error),
 }
@@ -111,13 +111,13 @@ impl BlockError {
     }
 }
 
-/// Returns the history's clock after a transaction. `before` is the clock before it.
+/// Returns the timestamp to record for a transaction. It is never earlier than `before`, the previous timestamp.
 pub fn clock_after(before: u64, header: &TransactionHeader) -> u64 {
     before.max(header.proposed_at_ms)
 }
 
-/// Writes a block of consecutive transactions at the position of `to`, and returns its length. `clock_ms` is the clock
-/// before the first one. The header is written last, so an unfinished block is no block. Panics if there is no transaction.
+/// Writes a block of consecutive transactions at the current offset of `to`, and returns its length. `clock_ms` is the previous
+/// transaction's timestamp. The header is written last, so a torn block is invalid. Panics if there is no transaction.
 pub fn write(
     transactions: &[Transaction],
     mut clock_ms: u64,
@@ -153,7 +153,7 @@ pub fn write(
     })
 }
 
-/// Writes a block with those transactions of another block that lead from its state `base` to its later state `last`.
+/// Writes a new block with the transactions of `block` between the states `base` and `last`.
 pub(crate) fn write_part(
     mut block: Block<impl Read + Seek>,
     (base, last): (Position, Position),
@@ -190,7 +190,7 @@ pub(crate) fn write_part(
     })
 }
 
-/// Writes a block. `content` is called for each place in `pages`, in order, and writes that page.
+/// Writes a block. `content` is called for each index of `pages`, in order, and writes that page.
 fn pack(
     base: Position,
     points: &[Point],
@@ -302,7 +302,7 @@ fn difference<'t>(new: &[u8; PAGE_SIZE], old: &[u8; PAGE_SIZE], to: &'t mut Vec<
     to
 }
 
-/// Makes the next version of a page from the parts of its difference, which `mask` names.
+/// Applies a diff to `image`, which gives the page's next version. `mask` has a bit for each part that is in the diff.
 fn change(image: &mut [u8; PAGE_SIZE], mask: u32, from: &mut impl Read) -> io::Result<()> {
     let mut changed = [0; PAGE_SIZE];
     let changed = &mut changed[..mask.count_ones() as usize * PART];
@@ -317,7 +317,7 @@ fn change(image: &mut [u8; PAGE_SIZE], mask: u32, from: &mut impl Read) -> io::R
     Ok(())
 }
 
-/// The bytes of a [`Point`] before they are packed.
+/// The uncompressed size of a [`Point`].
 const POINT_BYTES: usize = POSITION_BYTES + 8 + 4 + 16;
 
 impl BlockHeader {
@@ -374,7 +374,7 @@ pub type Written<'b> = (PageNo, usize, &'b [u8; PAGE_SIZE]);
 
 type Unpacker<R> = zstd::stream::read::Decoder<'static, BufReader<io::Take<R>>>;
 
-/// Unpacks the frames in the next `length` bytes.
+/// Returns a decoder for the zstd frames in the next `length` bytes.
 fn unpacker<R: Read>(packed: R, length: u32) -> io::Result<Unpacker<R>> {
     let packed = BufReader::with_capacity(BUFFER_BYTES, packed.take(length.into()));
     Unpacker::with_buffer(packed)
@@ -385,7 +385,7 @@ fn unpacker<R: Read>(packed: R, length: u32) -> io::Result<Unpacker<R>> {
 #[debug("Block {{ points: {}, pages_left: {}, .. }}", points.len(), pages.len())]
 pub struct Block<R> {
     points: Vec<Point>,
-    /// This has the number of each page and the index of its transaction, in the order of the contents.
+    /// The page number and transaction index of each unread page, in stored order.
     pages: std::vec::IntoIter<(PageNo, u32)>,
     from: Unpacker<R>,
     before: PageNo,
@@ -394,7 +394,7 @@ pub struct Block<R> {
 }
 
 impl<R: Read + Seek> Block<R> {
-    /// Opens a block whose compressed bytes begin at the position of `packed`. It checks their CRC, and then reads up to the
+    /// Opens a block whose compressed bytes begin at the current offset of `packed`. It checks their CRC, and then reads up to the
     /// first page.
     pub fn open(header: &BlockHeader, mut packed: R) -> Result<Self, BlockError> {
         let begin = packed.stream_position()?;
@@ -476,7 +476,7 @@ impl<R: Read + Seek> Block<R> {
         }
     }
 
-    /// The states that its transactions lead to, oldest first.
+    /// The state after each transaction of the block, oldest first.
     pub fn points(&self) -> &[Point] {
         &self.points
     }
@@ -487,7 +487,7 @@ impl<R: Read + Seek> Block<R> {
         pages.map(|(page, index)| (*page, *index as usize))
     }
 
-    /// The next page, by number, then by age.
+    /// Reads the next page. Pages are sorted by number, and the versions of a page from oldest to newest.
     pub fn next_page(&mut self) -> Result<Option<Written<'_>>, BlockError> {
         let Some((page, index)) = self.pages.next() else {
             return Ok(None);
@@ -506,13 +506,13 @@ impl<R: Read + Seek> Block<R> {
     }
 }
 
-/// Rebuilds the header of the block whose packed bytes lie at `body`, and which begins at `base`. `None`: they are no whole block.
+/// Rebuilds a block's header from its compressed bytes at `body` and its first state `base`. `None`: the block is invalid.
 pub(crate) fn rebuild(
     base: Position,
     mut file: impl Read + Seek,
     body: std::ops::Range<u64>,
 ) -> Option<BlockHeader> {
-    // Only the header says how many points there are. The bytes after the last one do not pass for the next.
+    // The number of points was in the lost header, so read points until one has an implausible position or time.
     const BLOCK_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
     let length = body.end.checked_sub(body.start)?;
     file.seek(SeekFrom::Start(body.start)).ok()?;

@@ -18,7 +18,7 @@ use crate::{ArchiveError, History, Point};
 pub struct BlockReader {
     path: DiskPath,
     file: DiskFile,
-    /// These bytes have the blocks that were not read yet.
+    /// The byte range of the unread blocks.
     rest: Range<u64>,
     reached: Position,
 }
@@ -71,7 +71,7 @@ impl History {
 }
 
 impl BlockReader {
-    /// Takes the blocks in these bytes of a file. The first one has the transaction that follows `after`.
+    /// Creates a reader for the blocks in the range `bytes` of a file. The first block has the transaction after `after`.
     pub fn new(path: DiskPath, file: DiskFile, bytes: Range<u64>, after: Position) -> Self {
         Self {
             path,
@@ -81,7 +81,7 @@ impl BlockReader {
         }
     }
 
-    /// Fails unless the next block is intact and continues the state that was reached, checksum included.
+    /// Fails unless the next block is intact and continues from the reader's current state, checksum included.
     pub fn check(&self) -> Result<(), ArchiveError> {
         self.open_block().map(drop)
     }
@@ -96,13 +96,13 @@ impl BlockReader {
         Ok(bytes)
     }
 
-    /// Whether no transaction up to the state `until` is left here.
+    /// Whether the reader has reached the state `until`, or has no blocks left.
     pub fn is_done(&self, until: Position) -> bool {
         self.rest.is_empty() || self.reached == until
     }
 
-    /// Reads the next block up to the state `until`, and returns the states that its transactions lead to. `put` gets the
-    /// pages by number and then by age, each with the index of its transaction among those.
+    /// Reads the next block up to the state `until`, and returns the states that its transactions lead to. `put` gets the pages by
+    /// number and then by age, each with the index of its transaction in the returned list.
     pub fn read_block(
         &mut self,
         until: Position,
@@ -126,7 +126,7 @@ impl BlockReader {
         Ok(points)
     }
 
-    /// Opens the next block, and returns the index of its transaction that follows the state that was reached.
+    /// Opens the next block. Also returns the index of the block's first transaction after the reader's current state.
     fn open_block(&self) -> Result<(BlockHeader, Block<DiskFile>, usize), ArchiveError> {
         let mut header = [0; HEADER_BYTES];
         let read = self.file.read_exact_at(&mut header, self.rest.start);

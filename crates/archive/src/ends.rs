@@ -1,7 +1,7 @@
 //! Lists the last position of each history.
 //!
-//! A history that has lost its last block looks like that of a database which was not written to since, and one that has lost
-//! its folder like that of an empty database. This list lies outside the folders, and so reveals both.
+//! A history that has lost its last block looks like the history of an idle database. One that has lost its folder looks like the
+//! history of an empty database. This list lies outside the folders, and so reveals both.
 //!
 //! It is stored as a sequence of records. The first lists every database, and each later one those that have changed.
 
@@ -20,14 +20,14 @@ const MAGIC: &[u8; 6] = b"TMHN\x01\0";
 const HEADER_BYTES: usize = 20;
 const ENTRY_BYTES: usize = 28;
 
-/// How far histories go.
+/// The last position of each database's history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ends {
     /// The last time at which the histories had the newest state of every database, in milliseconds since 1970, or zero.
     pub complete_ms: u64,
-    /// Whether it lists every history that has a write.
+    /// Whether `positions` lists every history that has a write, rather than only some.
     pub is_whole: bool,
-    /// The last position of each history. In a record of changes, sequence number 0 says that the history has expired.
+    /// The last position of each history. In a record of changes, sequence number 0 means that the history has expired.
     pub positions: BTreeMap<LocalId, (Epoch, Seq)>,
 }
 
@@ -59,7 +59,7 @@ impl Ends {
         to
     }
 
-    /// Applies these records in their order, up to the first that is not sound. The error says what is wrong with that one.
+    /// Applies `records` in order, and stops at the first corrupt record. The error describes the corruption.
     pub fn read(&mut self, mut records: &[u8]) -> Result<(), &'static str> {
         loop {
             self.apply(Self::decode(&mut records)?);

@@ -18,15 +18,15 @@ pub enum ArchiveError {
         path: DiskPath,
         source: io::Error,
     },
-    /// A file does not hold what it should.
+    /// A file is corrupt.
     #[error("{path} is damaged: {reason}", path = path.display())]
     Damaged {
         /// The path of the file.
         path: DiskPath,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         reason: String,
     },
-    /// The position lies outside of everything that was kept.
+    /// The position is not in the history.
     #[error("no state at position {at} was kept")]
     Unknown {
         /// The position.
@@ -55,7 +55,7 @@ pub enum ArchiveError {
 }
 
 impl ArchiveError {
-    /// Whether the disk has no room left.
+    /// Whether the disk is full.
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Io { source, .. }
             if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))

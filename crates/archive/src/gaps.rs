@@ -4,12 +4,12 @@ use tidemark_protocol::{Epoch, Position, Seq, StateChecksum};
 
 use crate::history::{History, is_empty};
 
-/// The states between two stretches of a history, before the first, or after the last.
+/// A range of states that a history lacks: in its middle, before its oldest state, or after its newest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MissingRange {
-    /// This is the last state before the range, with its time. It is `None` if the history has nothing older.
+    /// The last state before the range, with its time. `None` if the history has nothing older.
     pub(crate) after: Option<(Position, u64)>,
-    /// This is the first state after the range. It is `None` if the range has no end.
+    /// The first state after the range. `None` if the range has no end.
     pub(crate) until: Option<Position>,
 }
 
@@ -33,7 +33,7 @@ impl MissingRange {
 }
 
 impl History {
-    /// Returns what this history lacks of the time since `horizon_ms`, oldest first.
+    /// Returns the ranges of states since `horizon_ms` that this history lacks, oldest first.
     pub fn missing_ranges(&self, horizon_ms: u64, later: MissingTail) -> Vec<MissingRange> {
         let mut missing_ranges = Vec::new();
         let mut after: Option<(Position, u64)> = None;

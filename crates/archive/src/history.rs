@@ -14,42 +14,42 @@ use crate::link::Link;
 use crate::replay::Plan;
 use crate::segment::Segment;
 
-/// The past of one database, as far as it was kept.
+/// The retained past states of one database.
 #[derive(Clone, Debug)]
 pub struct History {
     directory: DiskPath,
-    /// The first may be a [`Link`].
+    /// The images, oldest first. The first entry may be a [`Link`].
     pub(crate) images: Vec<(DiskPath, ImageHeader)>,
     pub(crate) segments: Vec<Segment>,
-    /// These images have damaged headers. Only the states that need them are lost.
+    /// The images with a corrupt header, each with the reason. Only the states that need these images are lost.
     damaged: Vec<(DiskPath, String)>,
 }
 
 /// States that follow each other without a gap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stretch {
-    /// The state before its first transaction.
+    /// The state before the first transaction.
     pub first: Position,
-    /// A moment at which that was the newest one, in milliseconds since 1970.
+    /// A time at which `first` was the current state, in milliseconds since 1970.
     pub first_ms: u64,
     /// The oldest state that can be rebuilt, which is that of the first image. Without an image it is `None`.
     pub restorable: Option<Position>,
     /// The newest state.
     pub last: Position,
-    /// When that was committed.
+    /// The commit time of `last`.
     pub last_ms: u64,
 }
 
-/// The state that was the newest at some moment.
+/// The result of looking up a database's state at a given time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Found {
     /// The database was at this position.
     At(Position),
-    /// The history ends with this state. It was the newest one, unless the history lacks later commits.
+    /// The time is not before this state, the last in the history. It is the right state unless later commits are missing.
     Last(Position),
-    /// The moment is before everything that was kept.
+    /// The time is before the start of the history.
     Before,
-    /// The moment lies in a gap.
+    /// The time lies in a gap of the history.
     Gap {
         /// The last state before the gap.
         before: Position,
@@ -86,7 +86,7 @@ impl History {
                     }
                     segments.push(segment);
                 }
-                // A crash came before its header was on disk.
+                // Skip a segment whose header did not reach the disk before a crash.
                 Err(ArchiveError::Damaged { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -126,7 +126,7 @@ impl History {
         u64::from(pages.unwrap_or(1)) * PAGE_SIZE as u64
     }
 
-    /// Returns the stretches of the history, oldest first.
+    /// Returns the gap-free ranges of states in the history, oldest first.
     pub fn stretches(&self) -> Vec<Stretch> {
         self.runs().map(|run| self.stretch(run)).collect()
     }
@@ -137,7 +137,7 @@ impl History {
             .chunk_by(|before, after| before.last() == after.start.base)
     }
 
-    /// Returns the runs as ranges of indexes of segments.
+    /// Returns the index range of each gap-free run of segments.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = Range<usize>> {
         self.runs().scan(0, |next, run| {
             let first = *next;
@@ -160,7 +160,7 @@ impl History {
         }
     }
 
-    /// Returns the state that was the newest at this moment.
+    /// Returns the state that was current at `clock_ms`.
     pub fn at_time(&self, clock_ms: u64) -> Result<Found, ArchiveError> {
         let runs: Vec<_> = self.runs().collect();
         let index = runs.partition_point(|run| run[0].start.clock_ms <= clock_ms);
@@ -181,7 +181,7 @@ impl History {
                 None => Found::Last(stretch.last),
             });
         }
-        // The first block that ends later has the state, or begins at it.
+        // The state is in the first block that ends after `clock_ms`, or is that block's base.
         let mut blocks = run
             .iter()
             .flat_map(|segment| segment.blocks.iter().map(move |block| (segment, block)));
@@ -235,7 +235,7 @@ impl History {
             }
             let block = segment.read(located)?;
             let points = block.points();
-            // These are the transactions after `from`, up to `to`.
+            // Select the transactions after `from`, up to `to`.
             let first = points.partition_point(|point| from.reached(&point.position));
             let end = points.partition_point(|point| to.reached(&point.position));
             let base = first
@@ -314,7 +314,7 @@ impl History {
     }
 }
 
-/// Whether it is the position of the empty database.
+/// Whether `position` is the position of the empty database.
 pub(crate) fn is_empty(position: &Position) -> bool {
     position.seq == Seq::ZERO
 }

@@ -1,7 +1,7 @@
 //! An image is a file with all pages of one state.
 //!
-//! It is written under a temporary name, synced, and renamed, so an image that has its name is whole. Its pages give the
-//! checksum of its position, or it is damaged.
+//! It is written under a temporary name, synced, and renamed, so an image with its final name is complete. It is corrupt if its pages
+//! do not match the checksum in its position.
 
 mod index;
 
@@ -22,11 +22,11 @@ const KIND: FileKind = FileKind {
     magic: *b"TMHI",
     version: 1,
 };
-/// The bytes before the first frame.
+/// The size of the header, which precedes the first frame.
 pub const HEADER_BYTES: usize = 52;
-/// The pages that are packed together.
+/// The number of pages that are compressed together in one frame.
 const FRAME_PAGES: u32 = 64;
-/// A compressed frame has at most this size. Pages that cannot be compressed grow by less.
+/// The size limit of a compressed frame. Even incompressible pages stay below it.
 const FRAME_BYTES_MAX: usize = 2 * FRAME_PAGES as usize * PAGE_SIZE;
 const LEVEL: i32 = 3;
 /// The file is synced after this many bytes, so other syncs on the same disk never wait for more.
@@ -177,7 +177,7 @@ impl Image {
         Ok(())
     }
 
-    /// Reads all of it. Fails unless its pages give the checksum of its position.
+    /// Reads the whole image. Fails unless its pages match the checksum in its position.
     pub(crate) fn check(self, pages: PageFormat) -> Result<(), ArchiveError> {
         let (path, position) = (self.path.clone(), self.header.position);
         let mut sum = 0;
@@ -268,7 +268,7 @@ impl Image {
         }
         let mut frame = Vec::with_capacity(bytes);
         let unpacked = zstd::stream::read::Decoder::new(&packed[..])
-            // One byte more shows that it is too long.
+            // Read one extra byte to detect a frame that is too long.
             .and_then(|from| from.take(bytes as u64 + 1).read_to_end(&mut frame));
         match unpacked {
             Ok(got) if got == bytes => Ok(frame),

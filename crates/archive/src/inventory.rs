@@ -1,8 +1,8 @@
-//! Lists the files of a history, and remembers which were there at its last restore test.
+//! Lists the files of a history, and records which of them existed at its last restore test.
 //!
-//! A history that has lost a file looks like one that was paused. So the file `proved` has a line for each file that states
-//! depend on: its name, how many of its bytes were whole, and the newest moment that needs it. Files are synced before they
-//! are listed, and taken off the list before they are removed.
+//! A history that has lost a file looks like one that was paused. So the inventory file `proved` has a line for each file that states
+//! depend on: its name, its valid length, and the time of the newest state that needs it. Files are synced before they are listed,
+//! and taken off the list before they are removed.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -16,15 +16,15 @@ use crate::files::{self, IMAGE, SEGMENT};
 use crate::history::History;
 use crate::link::Link;
 
-/// The name of the list.
+/// The name of the inventory file.
 const INVENTORY: &str = "proved";
 
-/// An entry of the list.
+/// The inventory's entry for one file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Item {
-    /// This many bytes of the file were whole.
+    /// The valid length of the file at the last restore test.
     bytes: u64,
-    /// When the newest state was committed that needs it, in milliseconds since 1970.
+    /// The commit time of the newest state that needs the file, in milliseconds since 1970.
     needed_ms: u64,
 }
 
@@ -37,7 +37,7 @@ pub struct FileInfo {
     pub first: Position,
     /// The last state of a segment. `None`: the file is an image.
     pub last: Option<Position>,
-    /// How many of its bytes are whole.
+    /// The valid length of the file, without a torn tail.
     pub bytes: u64,
 }
 
@@ -56,7 +56,7 @@ impl FileInfo {
 }
 
 impl History {
-    /// Lists its segments, then its images, each oldest first. A link is left out.
+    /// Lists the history's segments, then its images, each oldest first. A link is left out.
     pub fn file_infos(&self) -> Result<Vec<FileInfo>, ArchiveError> {
         let segments = self.segments.iter();
         let segments = segments.map(|segment| (segment.start.base, Some(segment.last())));
@@ -67,7 +67,7 @@ impl History {
         Ok(parts.collect())
     }
 
-    /// Returns the name of each file, and how many of its bytes are whole.
+    /// Returns the name and the valid length of each file.
     pub fn files(&self) -> Result<Vec<(String, u64)>, ArchiveError> {
         let segments = self.segments.iter();
         let segments =
@@ -77,7 +77,7 @@ impl History {
         segments.chain(images).collect()
     }
 
-    /// Fails unless this history has at least these bytes of these files. It checks a backup against its original.
+    /// Fails unless this history has each of `files` with at least the given length. Used to check a backup against its original.
     pub fn check_has(&self, files: &[(String, u64)]) -> Result<(), ArchiveError> {
         self.check_headers()?;
         let here: HashMap<_, _> = self.files()?.into_iter().collect();
@@ -91,8 +91,7 @@ impl History {
         Ok(())
     }
 
-    /// Notes that all files passed a restore test. From now on [`History::check_files`] notices if a part of them is
-    /// missing.
+    /// Records that all files passed a restore test. From now on [`History::check_files`] detects if one is lost or truncated.
     pub fn mark_tested(&self) -> Result<(), ArchiveError> {
         let known = read(self.directory())?;
         let mut items = Items::new();
@@ -132,7 +131,7 @@ impl History {
         write(self.directory(), &items)
     }
 
-    /// Fails if bytes are missing that were there at the last test, and that states since `horizon_ms` need.
+    /// Fails if a file that states since `horizon_ms` need was lost or truncated after the last restore test.
     pub fn check_files(&self, horizon_ms: u64) -> Result<(), ArchiveError> {
         self.check_headers()?;
         let segments = self.segments.iter();
@@ -155,13 +154,13 @@ impl History {
     }
 }
 
-/// Returns the files that were there at the last test, each with the number of its bytes that were whole.
+/// Returns the name and the valid length of each file as of the last restore test.
 pub(crate) fn tested_files(directory: &DiskPath) -> Result<Vec<(String, u64)>, ArchiveError> {
     let items = read(directory)?.into_iter();
     Ok(items.map(|(name, item)| (name, item.bytes)).collect())
 }
 
-/// Takes files off the list that are about to be removed.
+/// Removes the inventory's entries for files that are about to be deleted.
 pub(crate) fn unlist<'p>(
     directory: &DiskPath,
     removed: impl Iterator<Item = &'p DiskPath>,
@@ -210,7 +209,7 @@ fn read(directory: &DiskPath) -> Result<Items, ArchiveError> {
     items.collect()
 }
 
-/// Replaces the list durably.
+/// Replaces the inventory file durably.
 fn write(directory: &DiskPath, items: &Items) -> Result<(), ArchiveError> {
     let mut lines: Vec<_> = items.iter().collect();
     lines.sort_unstable_by_key(|(name, _)| *name);

@@ -5,16 +5,16 @@
 //! * images, which hold all pages of one state ([`image`]). A branch has a [`Link`] in place of its first one;
 //! * segments, which hold the following transactions in compressed blocks ([`segment`], [`block`]).
 //!
-//! Any state between an image and the end of the transactions that follow it can be rebuilt ([`State`]). Its pages must give
-//! the checksum of its position, so a state comes out as it was, or not at all.
+//! Any state between an image and the end of the transactions that follow it can be rebuilt ([`State`]). Its pages must match the
+//! checksum in its position, so a rebuild is exact or fails.
 //!
-//! [`RestoreTest`] checks that without writing anything. [`Salvage`] finds what is left of a damaged history. [`Merge`] adds
-//! to a history what it lacks, from other histories of the same database. [`Ends`] lists how far each history goes.
+//! [`RestoreTest`] rebuilds states without writing them. [`Salvage`] finds what is left of a damaged history. [`Merge`] fills a
+//! history's gaps from other histories of the same database. [`Ends`] lists how far each history goes.
 //!
-//! Written bytes never change: segments only grow, and images are put in place whole. Only [`History::prune_before`] removes
-//! files, after an image of the state that they led to was written, synced and read back.
+//! Written bytes never change: segments only grow, and images are installed atomically. Only [`History::prune_before`] removes files,
+//! after an image of the state that they led to was written, synced and read back.
 //!
-//! The crate does not know the engine. Its callers supply the hash of a page ([`PageFormat`]).
+//! The crate does not depend on the engine. Its callers supply the hash of a page ([`PageFormat`]).
 
 mod ancestry;
 pub mod block;
@@ -60,7 +60,7 @@ pub use wrong_times::RecordedTimes;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-/// What this crate must know about the engine's pages.
+/// The engine's page hash function and its empty database.
 #[derive(Clone, Copy, Debug)]
 pub struct PageFormat {
     /// Computes the hash of a page. A state's checksum is the XOR of these.

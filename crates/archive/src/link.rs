@@ -1,8 +1,8 @@
 //! A link stands in for the first image of a branch. It names a state in the parent's history, the *origin*.
 //!
-//! The parent's folder lies beside the branch's, and may itself begin with a link. The owner of the folders must keep the
-//! origin until [`Link::detach`] has replaced the link by an image. That image is synced and read back before the link is
-//! removed. A crash may leave both, and then the image counts.
+//! The parent's folder lies beside the branch's, and may itself begin with a link. The owner of the folders must keep the origin
+//! until [`Link::detach`] has replaced the link by an image. That image is synced and read back before the link is removed. A crash
+//! may leave both, and then the image takes precedence.
 
 use std::io::ErrorKind;
 
@@ -24,7 +24,7 @@ const KIND: FileKind = FileKind {
     version: 1,
 };
 const BYTES: usize = 68;
-/// A longer chain is taken for a circle. A backup keeps replaced links for a while, so its chains may be longer than
+/// A longer chain of links is treated as a cycle. A backup keeps replaced links for a while, so its chains may be longer than
 /// [`Link::ANCESTORS_MAX`].
 const CHAIN_MAX: usize = 64;
 
@@ -33,9 +33,9 @@ const CHAIN_MAX: usize = 64;
 pub struct Link {
     /// The branch.
     pub database: LocalId,
-    /// The state that it begins with.
+    /// The parent's state that the branch begins with.
     pub origin: Origin,
-    /// The number of pages of that state.
+    /// The number of pages in the origin state.
     pub pages: u32,
 }
 
@@ -94,7 +94,7 @@ impl Link {
         Ok(path)
     }
 
-    /// Returns the origins that the history in a folder depends on, its own first.
+    /// Follows the chain of links from the history in `directory`, and returns each link's origin, the nearest first.
     pub fn origins(directory: &DiskPath) -> Result<Vec<Origin>, ArchiveError> {
         let (mut origins, mut next) = (Vec::new(), directory.to_owned());
         while let Some(Self { origin, .. }) = Self::read(&next)? {
@@ -161,10 +161,10 @@ pub(crate) fn is_link(path: &DiskPath) -> bool {
     path.ends_with(Link::FILE)
 }
 
-/// Opens the history that the link at `path` leads to. Fails unless it has the origin.
+/// Opens the parent history of the link at `path`. Fails unless the parent can rebuild the link's origin state.
 pub(crate) fn follow(path: &DiskPath) -> Result<(History, Origin), ArchiveError> {
     let directory = &path.parent().unwrap_or_else(|| path.clone());
-    // This also refuses links that form a circle.
+    // `origins` also rejects links that form a cycle.
     let origin = Link::origins(directory)?.first().copied();
     let origin = origin.ok_or_else(|| at("read", path)(ErrorKind::NotFound.into()))?;
     let parent = History::open(&directory.with_file_name(origin.database.to_string()))?;
@@ -188,7 +188,7 @@ pub(crate) fn replay(
     Ok((parent, replay))
 }
 
-/// Rebuilds the origin of the link at `path`, in a file that loses the name `scratch` at once.
+/// Rebuilds the origin state of the link at `path` in the temporary file `scratch`, and unlinks that file.
 pub(crate) fn build(
     path: &DiskPath,
     scratch: &DiskPath,

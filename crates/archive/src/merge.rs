@@ -1,12 +1,11 @@
-//! Adds to a history what it lacks, from other histories of the same database.
+//! Fills the gaps of a history from other histories of the same database.
 //!
-//! Voters keep the same transactions, but cut them into blocks and segments at different places. So a merge copies exactly
-//! the transactions that lie in a [`MissingRange`], and compresses a block again if the range ends inside it. Where a source
-//! overlaps the history, it must have the state at the edge of the range, checksum included. Otherwise it is of another
-//! line.
+//! Voters keep the same transactions, but cut them into blocks and segments at different places. So a merge copies exactly the
+//! transactions that lie in a [`MissingRange`], and compresses a block again if the range ends inside it. Where a source overlaps the
+//! history, it must have the state at the edge of the range, checksum included. Otherwise the two have diverged.
 //!
-//! The new files are written to a staging folder and synced. Then they are renamed into the history: images first, then
-//! segments from the newest to the oldest. A crash leaves a sound history with smaller gaps. A source is only read.
+//! The new files are written to a staging folder and synced. Then they are renamed into the history: images first, then segments from
+//! the newest to the oldest. A crash leaves a valid history with smaller gaps. A source is only read.
 
 use std::collections::HashSet;
 use std::io::{Seek as _, SeekFrom, Write as _};
@@ -27,16 +26,16 @@ use crate::{PageFormat, block};
 /// Files that are ready to become part of a history.
 #[derive(Debug)]
 pub struct Merge {
-    /// The history as it will be. The new files are still in `staging`.
+    /// The merged history. Its new files are still in `staging`.
     history: History,
     staging: DiskPath,
     pages: PageFormat,
-    /// These errors say what the sources could not supply, each with a state that needs it.
+    /// The errors for data that the sources could not supply, each with a state that needs the data.
     skipped: Vec<(Position, ArchiveError)>,
 }
 
 impl Merge {
-    /// Begins to add to `history`. The caller removes the folder `staging` afterwards; it must be on the same file system.
+    /// Starts a merge into `history`. The caller removes the folder `staging` afterwards; it must be on the same file system.
     pub fn begin(
         history: History,
         staging: &DiskPath,
@@ -51,7 +50,7 @@ impl Merge {
         })
     }
 
-    /// The history as it will be.
+    /// The merged history, including the staged files.
     pub fn history(&self) -> &History {
         &self.history
     }
@@ -71,7 +70,7 @@ impl Merge {
             if let Err(error) = check_edges(run, missing) {
                 self.skipped.push((last, error));
             } else if first == last {
-                // The database was idle, and this segment says since when.
+                // Keep the empty segment: it records since when the database was idle.
                 let (path, _) = self.create(&run[0].start)?;
                 self.take_segment(&path)?;
             } else {
@@ -138,7 +137,7 @@ impl Merge {
         Ok((path, file))
     }
 
-    /// Takes a staged segment into the history. It replaces one that begins at the same state, which has no transactions.
+    /// Adds a staged segment to the history. An existing segment that begins at the same state is empty, and is replaced.
     fn take_segment(&mut self, path: &DiskPath) -> Result<(), ArchiveError> {
         let new = Segment::open(path)?;
         let segments = &mut self.history.segments;
@@ -157,8 +156,7 @@ impl Merge {
         })
     }
 
-    /// Copies the images of `source` that the history needs. Skips those that are damaged, or of another line. A link becomes
-    /// an image.
+    /// Copies the images of `source` that the history needs, except corrupt or diverged ones. A link is copied as an image.
     pub fn add_images(&mut self, source: &History) -> Result<(), ArchiveError> {
         for (from, header) in &source.images {
             let position = header.position;
@@ -194,7 +192,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Returns the targets that test the new files. Rebuilding them reads every new byte that a restore would read.
+    /// Returns the states whose restore test covers the new files. Rebuilding them reads every new byte that a restore would read.
     pub fn targets(&self) -> Vec<Target> {
         let mut targets = self.history.targets(0);
         targets.retain(|target| target.reads(&self.history, |path| self.is_staged(path)));
@@ -214,7 +212,7 @@ impl Merge {
         let mut installed = Vec::new();
         for from in all.filter(|path| self.is_staged(path)) {
             let to = directory.join(from.file_name().unwrap_or_default());
-            // A segment without transactions is the beginning of the new one. Any other file may still help an operator.
+            // Overwrite only an empty segment, which is a prefix of the new one. An operator may still salvage any other file.
             if to
                 .size()
                 .is_ok_and(|old| old > segment::HEADER_BYTES as u64)
@@ -253,7 +251,7 @@ impl Merge {
     }
 }
 
-/// Fails if a run has another state at an edge of the missing range than the history has there.
+/// Fails if the segments in `run` disagree with the history about the state at either end of the missing range.
 fn check_edges(run: &[Segment], missing: MissingRange) -> Result<(), ArchiveError> {
     let (first, last) = (run[0].start.base, run[run.len() - 1].last());
     let edges = missing.after.map(|(after, _)| after).into_iter();

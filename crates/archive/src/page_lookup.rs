@@ -1,6 +1,6 @@
 //! Reads a few pages of a past state, without rebuilding all of it.
 //!
-//! Nothing here verifies these pages. The caller must compare the checksum of the state, which takes the other pages too.
+//! The pages are not verified here. The caller must compare the checksum of the state, which needs the other pages too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::segment::LocatedBlock;
 /// Some pages of a state, by number.
 pub type PageMap = BTreeMap<PageNo, Box<[u8; PAGE_SIZE]>>;
 
-/// Takes a page that was found.
+/// A callback that receives each page found.
 type PutPage<'p> = dyn FnMut(PageNo, &[u8; PAGE_SIZE]) -> Result<(), ArchiveError> + 'p;
 
 impl History {
@@ -45,8 +45,8 @@ impl History {
         found.ok_or(ArchiveError::Unknown { at })
     }
 
-    /// Returns the pages up to `last` that were written after the state `at`, or `None` if they are more than `count_max`.
-    /// It does not notice transactions that the history lacks.
+    /// Returns the pages up to `last` that were written after the state `at`, or `None` if there are more than `count_max`. It does
+    /// not notice transactions that the history lacks.
     pub fn written_after(
         &self,
         at: Position,
@@ -87,8 +87,8 @@ impl History {
         Ok(found)
     }
 
-    /// Passes the pages of [`History::read_pages`] to `put`, each once, in any order. Goes backwards from that state until
-    /// it has them all. Of a block without any of them it reads only the index.
+    /// Passes the pages of [`History::read_pages`] to `put`, each once, in any order. Searches backwards from the state `at` until
+    /// all are found. If a block has none of the pages, only its index is read.
     pub fn visit_pages(
         &self,
         at: Position,

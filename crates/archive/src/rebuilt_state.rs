@@ -8,9 +8,9 @@ use crate::error::{ArchiveError, at};
 use crate::history::History;
 use crate::replay::{Plan, Replay};
 
-/// All pages of a past state, in a file as SQLite has it. They give the checksum of its position.
+/// All pages of a past state, in a SQLite database file. They match the checksum in its position.
 ///
-/// Memory grows with eight bytes for each page.
+/// It uses eight bytes of memory for each page.
 #[derive(Debug)]
 pub struct State {
     path: DiskPath,
@@ -53,7 +53,7 @@ impl State {
         })
     }
 
-    /// Takes a file whose pages the caller has compared with `hashes`, and those with the checksum of `position`.
+    /// Wraps an existing file. The caller has verified its pages against `hashes`, and `hashes` against `position`.
     pub fn of_file(path: DiskPath, file: DiskFile, position: Position, hashes: Vec<u64>) -> Self {
         Self {
             path,

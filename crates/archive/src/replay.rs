@@ -18,13 +18,13 @@ pub(crate) struct Plan {
     pub(crate) image: Option<DiskPath>,
     /// The state at which the replay begins.
     pub(crate) from: Position,
-    /// The state that is wanted.
+    /// The state to rebuild.
     pub(crate) to: Position,
     /// These blocks follow the image. Each is the index of a segment and of a block in it.
     pub(crate) blocks: Vec<(usize, usize)>,
 }
 
-/// A replay in progress. It takes eight bytes for each page.
+/// A replay in progress. It uses eight bytes of memory for each page.
 #[derive(Debug)]
 pub(crate) struct Replay {
     phase: Phase,
@@ -40,7 +40,7 @@ pub(crate) struct Replay {
 enum Phase {
     Empty,
     Image(Image),
-    /// The replay of the origin, in the parent's history.
+    /// Replaying the state that a branch begins with, in the parent's history.
     Link(Box<(History, Replay)>),
     Blocks,
 }
@@ -63,8 +63,8 @@ impl Replay {
         })
     }
 
-    /// Reads one frame of the image or one block, and passes each page to `put`. Returns false when the state is complete
-    /// and has its checksum.
+    /// Reads one frame of the image or one block, and passes each page to `put`. Returns false when the state is complete and its
+    /// checksum matches.
     pub(crate) fn advance(
         &mut self,
         history: &History,

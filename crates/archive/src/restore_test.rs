@@ -27,12 +27,12 @@ impl Target {
         self.plan.to
     }
 
-    /// A moment at which it was the newest, in milliseconds since 1970.
+    /// A time at which the state was current, in milliseconds since 1970.
     pub fn clock_ms(&self) -> u64 {
         self.clock_ms
     }
 
-    /// Whether its replay reads a file of `history` for which `is_meant` is true.
+    /// Whether rebuilding this state reads a file of `history` that matches the predicate.
     pub(crate) fn reads(&self, history: &History, is_meant: impl Fn(&DiskPath) -> bool) -> bool {
         let blocks = self.plan.blocks.iter();
         let segments = blocks.map(|(segment, _)| &history.segments[*segment].path);
@@ -41,7 +41,7 @@ impl Target {
 }
 
 impl History {
-    /// Fails if the newest state is older than `present`, or nothing leads to it.
+    /// Fails if the newest state is older than `present`, or cannot be rebuilt.
     pub fn check_newest(&self, present: Position) -> Result<(), ArchiveError> {
         let newest = self.stretches().pop();
         let newest = newest.filter(|newest| newest.restorable.is_some());
@@ -62,7 +62,7 @@ impl History {
         targets
     }
 
-    /// Returns a target for each image: the state of the next image, or the end of its stretch. The oldest comes first.
+    /// Returns a target for each image, oldest first: the state of the next image, or the last state before a gap or the end.
     fn image_to_image(&self) -> Vec<Target> {
         let mut targets = Vec::new();
         for range in self.ranges() {
@@ -88,7 +88,7 @@ impl History {
         targets
     }
 
-    /// Picks by `number` a state that one of these replays passes through. Returns `None` if there is none.
+    /// Uses the random `number` to pick a state that the replays of `targets` pass through. `None` if there is none.
     pub fn random_target(
         &self,
         targets: &[Target],
@@ -127,7 +127,7 @@ impl History {
     }
 }
 
-/// A replay that only checks that a state can be rebuilt. It takes eight bytes for each page.
+/// A replay that only checks that a state can be rebuilt. It uses eight bytes of memory for each page.
 #[derive(Debug)]
 pub struct RestoreTest {
     history: Arc<History>,
@@ -145,7 +145,7 @@ impl RestoreTest {
         Ok(Self { history, replay })
     }
 
-    /// Reads 256 KiB of the image, or one block. Returns false when the state is complete and has its checksum.
+    /// Reads 256 KiB of the image, or one block. Returns false when the state is complete and its checksum matches.
     pub fn advance(&mut self) -> Result<bool, ArchiveError> {
         self.replay.advance(&self.history, |_, _| Ok(()))
     }

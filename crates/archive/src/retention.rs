@@ -1,7 +1,7 @@
 //! Removes the files that only expired states need.
 //!
-//! The order makes this safe. The new first state is rebuilt, which checks its checksum. It is written as an image, synced,
-//! and read back. Only then are the files before it removed. A failure or a kill leaves too much, never too little.
+//! The order makes this safe. The new first state is rebuilt, which checks its checksum. It is written as an image, synced, and read
+//! back. Only then are the files before it removed. An error or a crash can only leave extra files.
 
 use tidemark_host::DiskPath;
 use tidemark_protocol::Position;
@@ -25,13 +25,13 @@ impl History {
         let second = segments.get(1).map(segment::start_of);
         match second.transpose() {
             Ok(second) => Ok(second.is_some_and(|start| start.clock_ms <= horizon_ms)),
-            // A crash came before its header was on disk. Later segments may be due.
+            // The second segment's header did not reach the disk before a crash. Later segments may still have expired.
             Err(ArchiveError::Damaged { .. }) => Ok(segments.len() > 2),
             Err(error) => Err(error),
         }
     }
 
-    /// Returns this horizon, or an earlier one with which [`History::prune_before`] keeps the state `at`.
+    /// Returns `horizon_ms`, lowered if necessary so that [`History::prune_before`] keeps the state `at`.
     pub fn horizon_keeping(&self, at: Position, horizon_ms: u64) -> u64 {
         let starts = self.segments.iter().map(|segment| &segment.start);
         let later = starts.filter(|start| !at.reached(&start.base));
@@ -66,7 +66,7 @@ impl History {
         }
         match self.ensure_image(begin, scratch, pages) {
             Ok(()) => {}
-            // No replay leads to `begin`, so no state in the window needs the files before it.
+            // `begin` cannot be rebuilt anyway, so no state in the retention window needs the files before it.
             Err(ArchiveError::Gap { .. } | ArchiveError::Unknown { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -74,8 +74,8 @@ impl History {
         Ok(Some(begin))
     }
 
-    /// Makes sure that there is an image at `begin`, and checks it on disk. An existing one may have been damaged since, or
-    /// be left by a try that failed here.
+    /// Writes an image at `begin` if there is none, and verifies it on disk. An existing image is verified too: it may have been
+    /// damaged, or be left by an attempt that failed this check.
     fn ensure_image(
         &self,
         begin: Position,
@@ -114,8 +114,8 @@ impl History {
         Ok(path)
     }
 
-    /// Removes the images first. Neither a segment without its image nor an image without its segments can yield a wrong
-    /// state.
+    /// Removes the files before `begin`, images first. A crash in between is safe: neither a segment without its image nor an image
+    /// without its segments can yield a wrong state.
     fn remove_before(&self, begin: Position, index: usize) -> Result<(), ArchiveError> {
         let images = self.images.iter();
         let images = images.filter(|(_, image)| !image.position.reached(&begin));
@@ -123,7 +123,7 @@ impl History {
         let segments = self.segments[..index].iter();
         let old = images.chain(segments.map(|segment| &segment.path));
         inventory::unlist(self.directory(), old.clone())?;
-        // Remove images that a kill cut short. One of a later state may be in progress, and stays.
+        // Remove unfinished images left by a crash. Keep those of later states, which may still be in progress.
         let mut begun = files::list(self.directory(), NEW)?;
         begun.retain(|path| files::age(path, NEW) < Some((begin.epoch, begin.seq)));
         for path in begun.iter().chain(old) {

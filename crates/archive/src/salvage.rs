@@ -1,15 +1,14 @@
 //! Everything that can still be read of a history, and what is known to be missing from it.
 //!
-//! [`History`](crate::History) stops at the first block that is not whole. This module reads on behind it, and tells a torn end
-//! from damage:
+//! [`History`](crate::History) stops at the first invalid block. This module reads past it, and distinguishes a torn write from corruption:
 //!
 //! | found | verdict |
 //! |---|---|
-//! | the file ends within its last block, or that block has zeros where its header or a part of its body belongs | torn: a crash may have come before the sync. The caller judges that |
-//! | a block's header is damaged | the header is rebuilt from the body; the checksum of the state proves it later |
-//! | a segment's header is damaged | its blocks are read all the same |
-//! | a body is damaged, or bytes or files are missing in the middle | later headers and file names say how far the history went |
-//! | anything else at the end, or less than the file `proved` lists | the end is damaged, and nobody knows how far the history went |
+//! | the file ends within its last block, or that block has zeros where its header or a part of its body belongs | torn: a crash may have come before the sync. The caller decides |
+//! | a block's header is damaged | the header is rebuilt from the body; the checksum of the state verifies it later |
+//! | a segment's header is damaged | its blocks are read anyway |
+//! | a body is damaged, or bytes or files are missing in the middle | later headers and file names show how far the history went |
+//! | anything else at the end, or less than the file `proved` lists | the end is damaged, and it is unknown how far the history went |
 
 use std::io;
 use std::ops::Range;
@@ -27,15 +26,15 @@ use crate::{Link, inventory, segment};
 const HEADER_BYTES: u64 = block::HEADER_BYTES as u64;
 /// This many bytes are searched at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
-/// Packed bytes do not have so many zeros in a row. A sector that never reached the disk does.
+/// This many zeros in a row indicate a sector that never reached the disk. Compressed data has no such run.
 const ZEROS_WITHIN: usize = 256;
-/// Packed bytes do not end with so many zeros.
+/// This many zeros at the end of a block indicate a torn write. Compressed data does not end that way.
 const ZEROS_AT_THE_END: usize = 8;
 
 /// What is left of the history of one database.
 #[derive(Debug, Default)]
 pub struct Salvage {
-    /// The images and the link whose headers are sound. [`read_state`](crate::read_state) reads their pages.
+    /// The images and the link whose headers are valid. [`read_state`](crate::read_state) reads their pages.
     pub images: Vec<(DiskPath, Position)>,
     /// The blocks, sorted by the position at which they end. Their bodies have not been read.
     pub blocks: Vec<Salvaged>,
@@ -43,20 +42,20 @@ pub struct Salvage {
     pub starts: Vec<segment::Start>,
     /// The newest position that a header or a file name mentions.
     pub newest: Option<(Epoch, Seq)>,
-    /// A sentence for each piece of damage.
+    /// A message for each corruption found.
     pub damage: Vec<String>,
     /// Damage that may hide positions after `newest`.
     pub damaged_end: Option<String>,
-    /// The end of the last segment, if it is not whole in the way that a crash leaves it.
+    /// The torn tail of the last segment, if it has one that a crash could explain.
     pub torn_end: Option<TornEnd>,
 }
 
-/// The bytes behind the last whole block of a history.
+/// The bytes after the last complete block of a history.
 #[derive(Debug)]
 pub struct TornEnd {
-    /// A sentence that says where they are.
+    /// A message with the file and offset of the torn bytes.
     pub text: String,
-    /// The header of the block that they were to be, if it is sound.
+    /// The header of the torn block, if it is valid.
     pub header: Option<BlockHeader>,
 }
 
@@ -73,7 +72,7 @@ impl TornEnd {
 /// A block that was found in a segment.
 #[derive(Clone, Debug)]
 pub struct Salvaged {
-    /// Its header, as read or as rebuilt.
+    /// The block's header, as read or as rebuilt.
     pub header: BlockHeader,
     path: Arc<DiskPath>,
     offset: u64,
@@ -83,7 +82,7 @@ impl Salvage {
     /// Reads the headers of all files in the folder of a history. A folder that does not exist is an empty history.
     pub fn open(directory: &DiskPath) -> Result<Self, ArchiveError> {
         let mut salvage = Self::default();
-        // The list is read first: a voter that runs lists bytes only after it has written them.
+        // Read the inventory before the files: a running voter lists bytes there only after it has written them.
         let proved = inventory::tested_files(directory).unwrap_or_else(|error| {
             salvage.damage.push(error.to_string());
             Vec::new()
@@ -131,14 +130,14 @@ impl Salvage {
         Ok(salvage)
     }
 
-    /// Reads the headers in the last segment of a history, which tell how far it goes.
+    /// Reads the headers in the last segment of a history, to find the history's last position.
     pub fn of_segment(path: &DiskPath) -> Self {
         let mut salvage = Self::default();
         salvage.add_segment(path);
         salvage
     }
 
-    /// Every position that a sound header mentions.
+    /// Every position that occurs in a valid header.
     pub fn positions(&self) -> impl Iterator<Item = Position> {
         let images = self.images.iter().map(|(_, position)| *position);
         let blocks = self.blocks.iter();
@@ -158,9 +157,9 @@ impl Salvage {
         later.filter(move |block| position.reached(&block.header.base))
     }
 
-    /// Adds the newest segment so far. Returns where its last block ends.
+    /// Adds a segment, which must be newer than those added before. Returns the offset at which its last block ends.
     fn add_segment(&mut self, path: &DiskPath) -> u64 {
-        // The earlier segments end before this one begins, whatever is damaged in them.
+        // Damage at the end of an earlier segment cannot hide positions after this segment's start.
         (self.damaged_end, self.torn_end) = (None, None);
         self.newest = self.newest.max(files::age(path, SEGMENT));
         self.read_segment(&Arc::new(path.clone()))
@@ -204,7 +203,7 @@ impl Salvage {
                 Ok(header) => header,
                 Err(_) => {
                     let next = find_header(&file, offset + 1..length)?;
-                    // A header is written last, and may lie in two sectors.
+                    // A header is written last and may span two sectors, so a crash can leave zeros at either end.
                     let is_unwritten = bytes.starts_with(&[0; 4]) || bytes.ends_with(&[0; 4]);
                     if is_unwritten && next.is_none() {
                         break;
@@ -256,7 +255,7 @@ impl Salvaged {
         Block::open(&self.header, file.at(self.body().start)).map_err(|error| self.damaged(error))
     }
 
-    /// The error that says that this block is damaged.
+    /// Returns a corruption error for this block.
     pub fn damaged(&self, reason: impl std::fmt::Display) -> ArchiveError {
         damaged(&self.path, format!("block at {}: {reason}", self.offset))
     }
@@ -275,7 +274,7 @@ fn chunk(file: &DiskFile, range: &Range<u64>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The offset of the first sound header of a block within `range`.
+/// The offset of the first valid block header within `range`.
 fn find_header(file: &DiskFile, mut range: Range<u64>) -> io::Result<Option<u64>> {
     while range.start + HEADER_BYTES <= range.end {
         let bytes = chunk(file, &range)?;

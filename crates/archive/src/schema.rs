@@ -20,12 +20,12 @@ const LOCAL_BYTES_MAX: usize = PAGE_SIZE - 35;
 const LOCAL_BYTES_MIN: usize = (PAGE_SIZE - 12) * 32 / 255 - 23;
 const OVERFLOW_BYTES: usize = PAGE_SIZE - 4;
 
-/// The definitions of a state, as far as the given pages have them.
+/// The schema of a state, as far as it can be read from the given pages.
 #[derive(Debug, Default)]
 pub(crate) struct Schema {
     /// The SQL of each object, by type and name.
     objects: BTreeMap<(String, String), String>,
-    /// These pages are needed too. They may lead to further ones.
+    /// The schema pages that were not given. They may point to further pages.
     pub(crate) missing: BTreeSet<PageNo>,
     seen: BTreeSet<PageNo>,
 }
@@ -37,7 +37,7 @@ pub(crate) fn fingerprint(root: &[u8; PAGE_SIZE]) -> u64 {
 }
 
 impl Schema {
-    /// Returns `None` if the pages are malformed.
+    /// Parses the schema's b-tree. Returns `None` if the pages are malformed.
     pub(crate) fn read(pages: &PageMap) -> Option<Self> {
         let mut schema = Self::default();
         let mut waiting = vec![ROOT];
@@ -135,7 +135,7 @@ fn page_number(bytes: &[u8]) -> Option<PageNo> {
     Some(PageNo(u32::from_be_bytes(*bytes.first_chunk()?)))
 }
 
-/// Takes a number from the front. No number in a schema needs SQLite's ninth byte.
+/// Reads a SQLite varint and advances `bytes`. No number in a schema needs the nine-byte form.
 fn varint(bytes: &mut &[u8]) -> Option<usize> {
     let mut number = 0_u64;
     for _ in 0..8 {
@@ -152,7 +152,7 @@ fn varint(bytes: &mut &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// A damaged history must not hang or end the leader. The tests of `primary` read what SQLite writes.
+    /// A corrupt history must not hang or crash the leader. The tests of `primary` cover valid pages written by SQLite.
     #[test]
     fn damaged_pages_are_read_or_refused() {
         let (mut root, mut leaf) = (Box::new([0; PAGE_SIZE]), Box::new([0; PAGE_SIZE]));

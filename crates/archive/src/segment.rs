@@ -3,8 +3,8 @@
 //! A segment only grows. Bytes that a crash leaves after its last whole block stay there and are never read. The next block
 //! goes into a new file, which begins where the whole blocks end.
 //!
-//! The user of an [`Appender`] syncs the files, by the paths that it returns. After a loss of power, unsynced bytes may be
-//! gone from any offset on, or zeros in some sectors. A block may then have a whole header and a damaged body.
+//! The user of an [`Appender`] syncs the files, by the paths that it returns. After a loss of power, unsynced bytes may be gone from
+//! any offset on, or zeros in some sectors. A block may then have a valid header and a damaged body.
 
 use std::io::{BufReader, Read, Seek, SeekFrom};
 
@@ -24,19 +24,19 @@ const KIND: FileKind = FileKind {
     magic: *b"TMHS",
     version: 1,
 };
-/// The bytes before the first block.
+/// The size of the segment header, which precedes the first block.
 pub const HEADER_BYTES: usize = 60;
 /// A transaction of this many pages gets a block of its own, so that reading its neighbours does not read it.
 const LARGE_PAGES: usize = 2048;
 
-/// Where a segment begins.
+/// The header of a segment: the state and time at which it begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Start {
     /// The database of the segment.
     pub database: LocalId,
-    /// The state that its first transaction was made on.
+    /// The state before the segment's first transaction.
     pub base: Position,
-    /// A moment at which that was the newest state, in milliseconds since 1970.
+    /// A time at which `base` was the current state, in milliseconds since 1970.
     pub clock_ms: u64,
 }
 
@@ -61,7 +61,7 @@ impl Start {
     }
 }
 
-/// A block, and where it lies.
+/// A block's header, and its offset in the segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LocatedBlock {
     /// This is the offset of the block's header in the file.
@@ -70,25 +70,25 @@ pub(crate) struct LocatedBlock {
 }
 
 impl LocatedBlock {
-    /// Where its packed bytes begin in the file.
+    /// The file offset of the block's compressed bytes.
     pub(crate) fn body(&self) -> u64 {
         self.offset + block::HEADER_BYTES as u64
     }
 }
 
-/// A segment, as far as it is whole.
+/// A segment file, with the headers of its complete blocks.
 #[derive(Clone, Debug)]
 pub(crate) struct Segment {
     pub(crate) path: DiskPath,
     pub(crate) start: Start,
     pub(crate) blocks: Vec<LocatedBlock>,
-    /// This many bytes follow the last whole block.
+    /// The number of bytes after the last complete block.
     pub(crate) torn: u64,
     pub(crate) bytes: u64,
 }
 
 impl Segment {
-    /// Reads the headers of the blocks, up to the first that is not whole. A block's content is checked when it is read.
+    /// Reads the block headers, up to the first torn or invalid one. A block's content is checked when it is read.
     pub(crate) fn open(path: &DiskPath) -> Result<Self, ArchiveError> {
         let file = path.open().map_err(at("open", path))?;
         let bytes = file.size().map_err(at("measure", path))?;
@@ -113,7 +113,7 @@ impl Segment {
         })
     }
 
-    /// Returns the state after its last transaction.
+    /// Returns the state after the segment's last transaction.
     pub(crate) fn last(&self) -> Position {
         self.blocks
             .last()
@@ -127,7 +127,7 @@ impl Segment {
             .map_or(self.start.clock_ms, |last| last.header.clock_ms)
     }
 
-    /// Reads one of its blocks.
+    /// Opens a block of this segment, and checks its CRC.
     pub(crate) fn read(&self, located: &LocatedBlock) -> Result<Block<DiskFile>, ArchiveError> {
         let file = self.file()?.at(located.body());
         Block::open(&located.header, file).map_err(|error| self.error(located, error))
@@ -137,7 +137,7 @@ impl Segment {
         self.path.open().map_err(at("open", &self.path))
     }
 
-    /// Writes one of its blocks to another file, as it is.
+    /// Copies a block of this segment to another file, byte for byte.
     pub(crate) fn copy(&self, located: &LocatedBlock, to: &mut DiskFile) -> std::io::Result<()> {
         let file = self.path.open()?.at(located.offset);
         let bytes = block::HEADER_BYTES as u64 + u64::from(located.header.packed);
@@ -148,7 +148,7 @@ impl Segment {
         .map(drop)
     }
 
-    /// Says why one of its blocks cannot be read.
+    /// Converts a block's read error into an I/O error or a corruption error for this segment.
     pub(crate) fn error(&self, located: &LocatedBlock, error: block::BlockError) -> ArchiveError {
         match error.into_disk_error() {
             Ok(error) => at("read", &self.path)(error),
@@ -156,8 +156,8 @@ impl Segment {
         }
     }
 
-    /// Forgets the blocks from `next` on, where the following segment begins, if the first of them is damaged. A loss of power
-    /// left them, and that segment has their transactions again.
+    /// Drops the blocks from `next` on, where the following segment begins, if the first of them is corrupt. A power loss tore them,
+    /// and the following segment repeats their transactions.
     pub(crate) fn end_at(&mut self, next: &Position) {
         let index = self
             .blocks
@@ -168,7 +168,7 @@ impl Segment {
         }
     }
 
-    /// Checks the blocks after `durable`, and forgets the first damaged one and all that follow it.
+    /// Checks the blocks after `durable`, and drops the first damaged one and all that follow it.
     fn drop_damaged_tail(&mut self, durable: &Position) -> Result<(), ArchiveError> {
         let known = |located: &LocatedBlock| durable.reached(&located.header.last);
         for index in self.blocks.partition_point(known)..self.blocks.len() {
@@ -186,7 +186,7 @@ impl Segment {
     }
 }
 
-/// Reads the start of a segment alone.
+/// Reads only the header of a segment.
 pub(crate) fn start_of(path: &DiskPath) -> Result<Start, ArchiveError> {
     let mut file = path.open().map_err(at("open", path))?;
     read_start(&mut file, path)
@@ -204,7 +204,7 @@ fn read_start(from: &mut impl Read, path: &DiskPath) -> Result<Start, ArchiveErr
     Start::decode(&header).map_err(|reason| damaged(path, reason))
 }
 
-/// The header of the block at `offset`, if a whole one lies there.
+/// Reads the block header at `offset`. Returns `None` if it is invalid or the block is truncated.
 fn next_header(
     from: &mut BufReader<DiskFile>,
     offset: u64,
@@ -221,7 +221,7 @@ fn next_header(
     Ok(header.filter(|header| end + u64::from(header.packed) <= bytes))
 }
 
-/// The end of a database's history: where the next transactions go. It holds no file open.
+/// Appends transactions to a database's history. It holds no file open.
 #[derive(Clone, Debug)]
 pub struct Appender {
     directory: DiskPath,
@@ -239,7 +239,7 @@ impl Appender {
         let mut is_whole = true;
         for path in files::list(directory, SEGMENT)?.into_iter().rev() {
             let mut segment = match Segment::open(&path) {
-                // A crash came before its header was on disk: the one before it ends where this began.
+                // This segment's header did not reach the disk before a crash. Use the previous segment, which ends where this one began.
                 Err(ArchiveError::Damaged { .. }) => {
                     is_whole = false;
                     continue;
@@ -264,13 +264,13 @@ impl Appender {
         Ok(None)
     }
 
-    /// Begins a new stretch at `start`.
+    /// Creates a new segment that begins at `start`.
     pub fn begin(directory: &DiskPath, start: Start) -> Result<Self, ArchiveError> {
         directory
             .create_dir_all()
             .map_err(at("create", directory))?;
         let path = files::path(directory, &start.base, SEGMENT);
-        // This may overwrite a file of the same name. That one led nowhere, or the caller would have continued it.
+        // This may overwrite a segment of the same name. It was unusable, or the caller would have continued it.
         path.write(start.encode()).map_err(at("write", &path))?;
         Ok(Self {
             directory: directory.to_owned(),
@@ -297,7 +297,7 @@ impl Appender {
         Self::begin(&self.directory, start)
     }
 
-    /// Writes transactions, the first of which was made on [`Appender::last`]. Nothing is synced.
+    /// Appends transactions, the first of which must follow [`Appender::last`]. Nothing is synced.
     pub fn append(&mut self, transactions: &[Transaction]) -> Result<(), ArchiveError> {
         let mut blocks =
             transactions.chunk_by(|a, b| a.page_count().max(b.page_count()) < LARGE_PAGES);
@@ -314,7 +314,7 @@ impl Appender {
         match written {
             Ok(bytes) => self.bytes += bytes,
             Err(error) => {
-                // Half a block would hide what follows it.
+                // Truncate the partial block, which would make later blocks unreadable.
                 let cut = file.set_len(self.bytes);
                 cut.map_err(at("cut", path))?;
                 return Err(at("write", path)(error));

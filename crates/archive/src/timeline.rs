@@ -1,4 +1,4 @@
-//! Walks back through the transactions of a history, and says what each did to the schema. No state is rebuilt.
+//! Walks back through the transactions of a history, and reports the schema changes of each. No state is rebuilt.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -14,13 +14,13 @@ use crate::{History, PageFormat, PageMap, Point};
 /// A recorded transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Commit {
-    /// The state before it.
+    /// The state before the transaction.
     pub base: Position,
-    /// The state after it.
+    /// The state after the transaction.
     pub point: Point,
-    /// The pages that it wrote.
+    /// The pages that the transaction wrote.
     pub pages: Vec<PageNo>,
-    /// What it did to the schema.
+    /// The transaction's schema changes.
     pub schema: Vec<SchemaEdit>,
 }
 
@@ -62,7 +62,7 @@ impl History {
     }
 }
 
-/// The fingerprints of the schema around a transaction that wrote its root page.
+/// The schema's fingerprints before and after a transaction that wrote the schema's root page.
 #[derive(Clone, Copy)]
 struct RootWrite {
     /// This is `None` if the previous version of the page is not in the same block.
@@ -100,7 +100,7 @@ fn commits(
 struct Walk<'h> {
     history: &'h History,
     format: PageFormat,
-    /// These pages of the state that the walk has reached were looked up already.
+    /// A cache of pages, as of the state that the walk has reached.
     known: PageMap,
 }
 
@@ -141,7 +141,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Returns all of the wanted pages, or fails.
+    /// Reads the `wanted` pages of the state `at`. Fails if one is missing.
     fn pages(&self, at: Position, wanted: BTreeSet<PageNo>) -> Result<PageMap, ArchiveError> {
         let count = wanted.len();
         let found = self.history.read_pages(at, wanted, self.format)?;

@@ -1,19 +1,19 @@
-//! Finds out whether a wrong clock keeps a history from telling which state was the newest at some time.
+//! Detects whether a wrong clock makes the lookup of a state by time unreliable.
 //!
-//! A cell records the [`ClockStep`]s that it knows of. Leaders before 0.4.0 recorded none, but a history's times never go back. So
-//! after a clock was set back they *stand still* until it has caught up, and until then they lie in the future.
+//! A cell records the [`ClockStep`]s that it detects. Leaders before 0.4.0 recorded none, but a history's timestamps never decrease.
+//! So after a clock was set back, they *stand still* at a future value until the clock has caught up.
 //!
-//! The clock may have jumped ahead before that, which looks like a pause between two transactions. A pause counts as that jump if
-//! it is longer than the time from its end to the standstill.
+//! The clock may have jumped ahead before it was set back, which looks like a pause between two transactions. A pause counts as that
+//! jump if it is longer than the time from its end to the standstill.
 
 use tidemark_protocol::clock::{ClockStep, TOLERANCE_MS};
 
 use crate::error::ArchiveError;
 use crate::history::History;
 
-/// Times stand still if this many blocks end at the same one. Two may do so by chance.
+/// Timestamps count as stuck if this many blocks end with the same timestamp. Two may do so by chance.
 const STILL_BLOCKS: usize = 3;
-/// A clock is taken to have been wrong for at most this long, before a standstill or after it.
+/// A clock is assumed to have been wrong for at most this long before or after the timestamps got stuck.
 const WRONG_FOR_MAX_MS: u64 = 24 * 3_600_000;
 
 /// The recorded times of a database's transactions.
@@ -47,13 +47,13 @@ impl<F> RecordedTimes<F> {
         }
         let (ends, future_ms) = (&self.block_ends_ms, now_ms.saturating_add(TOLERANCE_MS));
         if time_ms > future_ms && steps.iter().any(|it| it.from_ms > future_ms) {
-            // The time was set back, perhaps wrongly. So what seems to be the future may be past.
+            // The clock was set back, perhaps wrongly. So `time_ms` may be in the past, though it seems to be in the future.
             return Ok(true);
         }
         if let Some(first_ms) = self.first_after(future_ms)?
             && self.jump_before(first_ms)? <= time_ms
         {
-            // Either those times are wrong, or the present one is. So a time in the future is doubtful too.
+            // Some timestamps are in the future: either they or the current clock are wrong. So a future `time_ms` is doubtful too.
             return Ok(true);
         }
         let still = ends
@@ -67,7 +67,7 @@ impl<F> RecordedTimes<F> {
         for still_ms in still.map(|same| same[0]).filter(|ms| !is_on_record(ms)) {
             let is_doubtful = match time_ms < still_ms {
                 true => self.jump_before(still_ms)? <= time_ms,
-                // If the clock was wrong after it was set back, these transactions may be as late as the next one.
+                // If the clock was wrong after it was set back, transactions stamped `still_ms` may be as late as the next timestamp.
                 false => {
                     time_ms - still_ms < WRONG_FOR_MAX_MS
                         && self.first_after(still_ms)?.is_none_or(|ms| time_ms < ms)
@@ -90,7 +90,7 @@ impl<F> RecordedTimes<F> {
         Ok(times.into_iter().flatten().find(|ms| *ms > time_ms))
     }
 
-    /// Returns the last time before the earliest pause that may have been the jump ahead.
+    /// Returns the timestamp before the earliest pause in writes that may really be a forward clock jump.
     fn jump_before<E>(&self, still_ms: u64) -> Result<u64, E>
     where
         F: Fn(usize) -> Result<Vec<u64>, E>,

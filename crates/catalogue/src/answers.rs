@@ -4,19 +4,19 @@
 //! second try cannot commit. The row of a deletion also has the ids of the database's last writes. If they
 //! are many, further rows have the older ones.
 //!
-//! A full disk or a message may have no room for all of these ids. A row that has lost its ids says so. Until a retry is too
-//! late, no database of that name can then tell a retry from a new write, and refuses both.
+//! A full disk or a message may have no room for all of these ids. A row that has lost its ids is flagged. Until the retry window
+//! ends, a database of that name then cannot distinguish a retry from a new write, and refuses both.
 //!
 //! The rows belong to a name, and go wherever a retry can go:
 //!
 //! - A move takes them to the target, in the transaction that opens the database there.
-//! - A cell tells them to the home with each notice. The registry has the same table, and answers if no cell has the name.
+//! - A cell sends them to the home cell with each notice. The registry has the same table, and answers if no cell has the name.
 //! - The home grants a name together with its rows.
 //!
 //! So the cell that owns a name has all its rows, also those of earlier databases.
 //!
-//! The deletion of the copy that a move left has a row too, under a hidden name. It counts only if the target is
-//! lost, which makes that deletion a real one.
+//! The deletion of the copy that a move left at its source has a row too, under a hidden name. It counts only if the target is lost,
+//! which makes that deletion a real one.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::env::Random;
@@ -30,17 +30,17 @@ use crate::tables::{Tables, malformed};
 
 /// For how long a retry must be recognized.
 const RETRY_MS: u64 = 15 * 60 * 1000;
-/// How long a row stays. What a retry does not need is for clocks that differ.
+/// How long a row is kept. The margin over `RETRY_MS` allows for clock skew.
 pub const KEPT_MS: u64 = 3600 * 1000;
-/// The most writes in one row. They must fit into one value.
+/// The most request ids of writes in one row. They must fit into one SQLite value.
 pub const WRITES_MAX: usize = 100_000;
 /// The most rows that are read for one name.
 const ROWS_MAX: usize = 1000;
 /// The most bytes that are read for one message to or from the home.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// The most bytes that are read for one name otherwise. They hold all writes that a database remembers.
+/// The most bytes read for one name where `MESSAGE_BYTES_MAX` does not apply. Enough for a whole request table.
 pub const NAME_BYTES_MAX: usize = 20 << 20;
-/// The size of a row, near enough.
+/// An SQL expression for the approximate size of a row.
 const BYTES: &str = "200 + length(outcome) + coalesce(length(writes), 0)";
 
 const SCHEMA: &str = "\
@@ -54,7 +54,7 @@ CREATE TABLE IF NOT EXISTS answers(
 ) STRICT;
 CREATE INDEX IF NOT EXISTS answers_by_name ON answers(name, at_ms);
 CREATE INDEX IF NOT EXISTS answers_by_time ON answers(at_ms);";
-/// The newest expired rows stay, in case the clock has jumped. Fewer keep a long list of writes.
+/// Deletes expired rows except the newest, in case the clock has jumped. Only a few keep a long list of writes.
 const FORGET: &str = "DELETE FROM answers WHERE rowid IN \
     (SELECT rowid FROM answers WHERE at_ms < ? ORDER BY at_ms DESC LIMIT 1000 OFFSET 1000)";
 const FORGET_WRITES: &str = "UPDATE answers SET writes = NULL WHERE rowid IN \
@@ -71,7 +71,7 @@ pub struct AnswerRow {
     outcome: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     writes: Vec<RequestId>,
-    /// It stands for writes whose ids there was no room for. The table has an empty blob for that.
+    /// Whether write ids were dropped from this row for lack of space. Stored as an empty blob.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     lacks_writes: bool,
 }
@@ -79,9 +79,9 @@ pub struct AnswerRow {
 /// The ids of the last writes to a database that is about to be deleted.
 #[derive(Debug, Default)]
 pub struct LastWrites {
-    /// The newest is the first.
+    /// Newest first.
     pub ids: Vec<RequestId>,
-    /// There was no room for the older ones.
+    /// Whether older ids were dropped for lack of space.
     pub is_cut: bool,
 }
 
@@ -90,11 +90,11 @@ pub struct LastWrites {
 pub struct EarlierWrites {
     /// In ascending order.
     pub ids: Vec<RequestId>,
-    /// Until this time, a retry may have an id that the list lacks.
+    /// Until this time, a retry may arrive whose id was dropped from `ids` for lack of space.
     pub cut_until_ms: u64,
 }
 
-/// What becomes of the rows that do not fit into the bytes that may be read.
+/// How to treat the rows beyond the byte limit of a read.
 #[derive(Clone, Copy)]
 enum Rest {
     LeftOut,
@@ -114,15 +114,15 @@ impl AnswerRow {
         }
     }
 
-    /// Keeps the row of a given copy out of sight, until its move turns out to be lost.
+    /// Hides the deletion row of a copy that was moved away. `reveal` undoes that if the move's target cell is lost.
     #[must_use]
     pub fn hidden(self, local: LocalId) -> Self {
         let name = hidden_prefix(local) + &self.name;
         Self { name, ..self }
     }
 
-    /// Returns the statements that add the row. They fail their transaction if the request has one already. Other rows
-    /// expire by the time `expiry_ms`.
+    /// Returns the statements that add the row. They fail their transaction if the request has a row already. They also delete rows
+    /// that have expired by `expiry_ms`.
     pub fn record(&self, expiry_ms: u64) -> Vec<Statement> {
         let mut statements = prepare(expiry_ms);
         statements.push(self.insert("INSERT"));
@@ -202,7 +202,7 @@ fn hidden_prefix(local: LocalId) -> String {
     format!("!given/{local}/")
 }
 
-/// Returns the statements that make the last writes to a given copy count as those of a deleted database.
+/// Returns the statements that make the last writes to a moved-away copy count as those of a deleted database.
 pub(crate) fn reveal(local: LocalId) -> [Statement; 2] {
     let sql = "UPDATE answers SET name = substr(name, length(?1) + 1) WHERE instr(name, ?1) = 1";
     [
@@ -222,7 +222,7 @@ pub fn reword(failure: Failure) -> Failure {
     Failure::bad_request(text)
 }
 
-/// Reads the newest rows of a name from the catalogue or the registry. Beyond about `bytes_max` they lack their writes.
+/// Reads a name's newest rows from the catalogue or the registry. Rows beyond about `bytes_max` omit their write ids.
 pub async fn of_name(
     tables: &dyn Tables,
     database: LocalId,
@@ -321,8 +321,8 @@ pub async fn of_databases(
     .await
 }
 
-/// Reads the rows that meet a condition. They are whole as far as the first ones in `order` fit into `bytes_max`. Returns them
-/// with their numbers, in the order of those.
+/// Reads the rows that meet a condition, with their rowids and sorted by rowid. Taken in `order`, the rows that fit into `bytes_max`
+/// are complete; `rest` applies to the others.
 async fn select<const N: usize>(
     tables: &dyn Tables,
     database: LocalId,

@@ -30,19 +30,19 @@ const ENTRY: &str = "uuid, name, created_at, primary_location_hint, jurisdiction
 /// A database as it was listed when it was deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deletion {
-    /// Its last entry in the catalogue. A hidden one is the copy that a move left: no client lists or undeletes it.
+    /// The database's last catalogue entry. A hidden entry is a copy left by a move, which clients cannot list or undelete.
     pub entry: CatalogueEntry,
-    /// The state that it began with, if it was a large branch.
+    /// The database's initial state, if it was a large branch.
     pub origin: Option<Origin>,
-    /// When it was deleted, in milliseconds since 1970.
+    /// The deletion time, in milliseconds since 1970.
     pub deleted_ms: u64,
-    /// Whether it was never written to, so that it needs no history to be undeleted.
+    /// Whether the database was never written to, so that it needs no history to be undeleted.
     pub was_empty: bool,
 }
 
 impl Deletion {
-    /// Returns the statements that record this deletion, and forget those before `horizon_ms`. They record nothing
-    /// unless the database is still listed under the name in its entry.
+    /// Returns the statements that record this deletion, and remove deletions before `horizon_ms`. They record nothing unless the
+    /// database is still listed under the name in its entry.
     pub fn record(&self, horizon_ms: u64) -> [Statement; 4] {
         let origin = self.origin.map(|origin| Value::Text(origin.to_string()));
         let insert = format!(
@@ -68,8 +68,8 @@ impl Deletion {
         ]
     }
 
-    /// Returns the statements that let clients undelete a copy that was given to another cell, which has lost it. The database
-    /// did not end with that copy, so its position goes off the record.
+    /// Returns the statements that let clients undelete the copy left by a move, after the target cell has lost the database. That
+    /// copy was not the database's final state, so its recorded last position is removed.
     pub fn reveal(local: LocalId) -> [Statement; 4] {
         let sql = "UPDATE deletions SET name = substr(name, instr(name, uuid) + length(uuid) + 1) \
                    WHERE uuid = ? AND name LIKE '!given-%'";
@@ -99,7 +99,7 @@ impl Deletion {
     }
 }
 
-/// Collects the rows of the table.
+/// Reads the rows of the table `deletions`.
 #[derive(Debug, Default)]
 pub struct DeletionReader(RowCollector);
 
@@ -120,7 +120,7 @@ impl DeletionReader {
             Ok(reader.rows.pop().is_some())
         };
         if has("deletions")? {
-            // The move that brought a database here has its UUID.
+            // For a database that moved here, the public UUID is in the table `moves`.
             let moves = match has("moves")? {
                 true => "SELECT target, uuid AS public, number FROM moves",
                 false => "SELECT NULL AS target, NULL AS public, NULL AS number",

@@ -11,34 +11,34 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{Epoch, Failure, FailureKind, LocalId, Position, Seq};
 
-/// What the restores of a cluster did to one state of a database.
+/// Whether a state of a database survived the restores of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
     /// It is the state that a restore brought back, or has a lower sequence number. In the second case it may still be of another
     /// line: see [`Catalogue::ancestry_query`](crate::Catalogue::ancestry_query).
     Kept,
-    /// A restore did not bring it back.
+    /// The state was lost in a restore.
     Lost {
         /// The state that the restore brought back instead.
         end: Position,
     },
-    /// No restore after it is on record: there was none, or an earlier version made it.
+    /// No later restore is recorded: there was none, or an earlier release performed it.
     Unrecorded,
 }
 
-/// The question whether a database went through `state` on its way to `end`.
+/// A query for whether `state` is an ancestor of `end` in a database's history.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct AncestryQuery {
     /// The database.
     pub database: LocalId,
     /// A state of an epoch that has ended.
     pub state: Position,
-    /// The later state of that epoch that a restore brought back.
+    /// The restored state, which is later in the same epoch as `state`.
     pub end: Position,
 }
 
 impl AncestryQuery {
-    /// Returns the query, if `state` is before `end`. Every line begins with the empty database, so that needs none.
+    /// Returns the query if `state` is before `end`. The empty state needs none, as every history starts with it.
     pub(crate) fn between(database: LocalId, state: Position, end: Position) -> Option<Self> {
         (state.seq != Seq::ZERO && !state.reached(&end)).then_some(Self {
             database,
@@ -57,7 +57,7 @@ pub fn lost_bookmark(wanted: Position, end: Position) -> Failure {
     Failure::new(FailureKind::LostBookmark, text)
 }
 
-/// All ends, by database and by the epoch that followed.
+/// The end position of each old epoch, by database and by the epoch that followed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ends(HashMap<LocalId, BTreeMap<Epoch, Position>, FixedState>);
 
@@ -89,9 +89,9 @@ impl Ends {
         }
     }
 
-    /// Returns the end that a state is compared with.
+    /// Returns the restored position that decides whether `state` survived.
     ///
-    /// Walks back from the newest restore. One that began with an older epoch passes over the restores in between.
+    /// Walks back from the newest restore. A restore from an older epoch supersedes the restores in between.
     pub(crate) fn end_for(&self, database: LocalId, state: Position) -> Option<Position> {
         let mut newest = Epoch(u32::MAX);
         for (next, end) in self.0.get(&database).into_iter().flatten().rev() {

@@ -21,18 +21,18 @@ CREATE TABLE IF NOT EXISTS erasures(
 ) STRICT";
 const INDEX: &str = "CREATE INDEX IF NOT EXISTS erasures_by_uuid ON erasures(uuid)";
 
-/// What a cell knows about one local id of a database.
+/// A cell's record of one local id of a database, as needed for erasure.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Record {
     pub id: LocalId,
     pub uuid: DatabaseId,
     pub name: String,
     pub state: State,
-    /// When it was created, in milliseconds since 1970.
+    /// When the database was created, in milliseconds since 1970.
     pub created_ms: Option<u64>,
-    /// This is the time at which a client deleted the database, in milliseconds since 1970.
+    /// When a client deleted the database, in milliseconds since 1970.
     pub deleted_ms: Option<u64>,
-    /// The UUIDs that it had before it was undeleted, as far as they are known.
+    /// The known UUIDs that the database had before it was undeleted.
     pub former: Vec<DatabaseId>,
     /// See [`Attributes::ancestors`].
     pub ancestors: Vec<DatabaseId>,
@@ -41,11 +41,11 @@ pub struct Record {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// Clients use it.
+    /// Clients can use the database.
     Visible,
-    /// It is listed, but is being created or is a copy that a move makes or has left.
+    /// In the catalogue, but hidden: the database is being created, or is the incoming or leftover copy of a move.
     Invisible,
-    /// It is no longer listed. The log, the history and the backup may have it.
+    /// No longer in the catalogue. The log, the history and the backup may still have its data.
     Gone,
     Erased,
 }
@@ -65,7 +65,7 @@ impl Record {
     }
 }
 
-/// Returns the statements that mark these local ids as erased, except any that is listed.
+/// Returns the statements that mark these local ids as erased, except those still in the `databases` table.
 pub fn mark(records: Vec<Record>) -> Vec<Statement> {
     let insert = "INSERT OR IGNORE INTO erasures(id, uuid, record) SELECT ?1, ?2, ?3 \
                   WHERE NOT EXISTS (SELECT 1 FROM databases WHERE uuid = ?1)";
@@ -80,7 +80,7 @@ pub fn mark(records: Vec<Record>) -> Vec<Statement> {
     statements
 }
 
-/// Runs a query of one column, unless the table is missing.
+/// Runs a single-column query on `erasures`. Returns no rows if the table does not exist yet.
 async fn select(tables: &dyn Tables, query: Statement) -> Result<Vec<Value>, Failure> {
     if tables.catalogue().is_none_or(|it| it.erasures() == 0) {
         return Ok(Vec::new());

@@ -35,7 +35,7 @@ pub struct Catalogue {
     rest: Rest,
 }
 
-/// What is read whole each time: little.
+/// The settings and members. They are small, so every reload reads them in full.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Rest {
     bookmark_key: BookmarkKey,
@@ -46,17 +46,17 @@ struct Rest {
     erasures: u64,
     clock_steps: Vec<ClockStep>,
     cells: Option<Arc<Cells>>,
-    /// By identifier: when they expire.
+    /// The expiry of each revoked token, by token id.
     revoked: BTreeMap<String, Option<u64>>,
-    /// By the name of the database.
+    /// The generations of embedded replicas, by database name.
     embedded: BTreeMap<String, Generations>,
-    /// By the undeleted database.
+    /// The previous identity of each undeleted database.
     former: BTreeMap<LocalId, Former>,
-    /// By the branch.
+    /// The initial state of each branch that got its name before its content.
     origins: BTreeMap<LocalId, Origin>,
 }
 
-/// What is different in a newer catalogue.
+/// The changes between a catalogue and a newer state of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CatalogueChanges {
     databases: Vec<(LocalId, Option<Arc<CatalogueEntry>>)>,
@@ -69,7 +69,7 @@ impl CatalogueChanges {
         self.rest.cells.as_ref()
     }
 
-    /// Databases that were made, edited or deleted, with what is listed of them now. One may be named twice.
+    /// Returns the created, edited and deleted databases, each with its current entry. A database may appear twice.
     pub fn databases(&self) -> impl Iterator<Item = (LocalId, Option<&CatalogueEntry>)> {
         self.databases
             .iter()
@@ -77,7 +77,7 @@ impl CatalogueChanges {
     }
 }
 
-/// The catalogue's rows are not what they should be.
+/// The catalogue has missing or malformed rows.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CatalogueError {
@@ -129,7 +129,7 @@ impl Catalogue {
         self.by_id.insert(entry.id, entry);
     }
 
-    /// Takes the changes since this one was read.
+    /// Applies the changes made since this catalogue was read.
     pub fn apply(&mut self, changes: &CatalogueChanges) {
         for (database, entry) in &changes.databases {
             let old = self.by_id.remove(database);
@@ -140,7 +140,7 @@ impl Catalogue {
             if let Some(old) = old.as_ref().filter(|old| self.local(old.uuid) == old.id) {
                 self.moved.remove(&old.uuid);
             }
-            // Its name may be another's by now.
+            // Another database may have taken the old name by now.
             let named = old.filter(|old| self.get_named(&old.name) == Some(*database));
             if let Some(old) = named {
                 self.by_name.remove(old.name.as_str());
@@ -159,7 +159,7 @@ impl Catalogue {
         self.rest.changes
     }
 
-    /// Returns the databases whose restrictions a newer reading changes.
+    /// Returns the databases whose restrictions differ in the newer `reading`.
     pub fn with_other_restrictions(&self, reading: &CatalogueReading) -> Vec<LocalId> {
         let changed = |entry: &CatalogueEntry| {
             let before = self.get(entry.id)?.attributes.restrictions;
@@ -184,7 +184,7 @@ impl Catalogue {
         self.by_id.get(&database).map(|entry| &**entry)
     }
 
-    /// Like [`Self::get`], but not for a hidden row.
+    /// Like [`Self::get`], but returns `None` for a hidden entry, such as a database that is moving in or has moved away.
     pub fn owned(&self, database: LocalId) -> Option<&CatalogueEntry> {
         let entry = self.get(database);
         entry.filter(|entry| !entry.is_hidden())
@@ -231,17 +231,17 @@ impl Catalogue {
         self.by_name.get(name).map(|entry| entry.id)
     }
 
-    /// All entries, by name: what nodes hold.
+    /// Returns all entries in name order, including hidden and unfinished ones.
     pub fn entries(&self) -> impl Iterator<Item = &CatalogueEntry> {
         self.by_name.values().map(|entry| &**entry)
     }
 
-    /// Those that requests can find, by name.
+    /// Returns the entries that requests can find, in name order.
     pub fn finished(&self) -> impl Iterator<Item = &CatalogueEntry> {
         self.entries().skip_while(|entry| !entry.is_visible())
     }
 
-    /// Those that have no content yet: somebody is at it, or it will never come.
+    /// Returns the entries without content yet, whose creation is in progress or was abandoned.
     pub fn unfinished(&self) -> impl Iterator<Item = &CatalogueEntry> {
         self.invisible().filter(|entry| entry.is_unfinished())
     }
@@ -261,17 +261,17 @@ impl Catalogue {
         self.by_id.len()
     }
 
-    /// Whether there are none.
+    /// Whether the catalogue lists no databases.
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// The key of the check in bookmarks.
+    /// The key that signs bookmarks.
     pub fn bookmark_key(&self) -> &BookmarkKey {
         &self.rest.bookmark_key
     }
 
-    /// The cluster that it is the catalogue of.
+    /// The id of the cluster that this catalogue belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.rest.bookmark_key.cluster()
     }
@@ -291,17 +291,17 @@ impl Catalogue {
         &self.rest.primary_region
     }
 
-    /// Returns the steps that the time of the cell's leaders has made.
+    /// Returns the recorded clock jumps of the cell's leaders.
     pub fn clock_steps(&self) -> &[ClockStep] {
         &self.rest.clock_steps
     }
 
-    /// Whether the signed token of this identifier was called back.
+    /// Whether the signed token with this id was revoked.
     pub fn is_revoked(&self, token: &str) -> bool {
         self.rest.revoked.contains_key(token)
     }
 
-    /// All that were called back, also some that have expired since.
+    /// Returns all revoked tokens, including some that have expired since.
     pub fn revoked(&self) -> impl Iterator<Item = RevokedToken> {
         let revoked = self.rest.revoked.iter();
         revoked.map(|(id, expires)| RevokedToken {
@@ -310,24 +310,24 @@ impl Catalogue {
         })
     }
 
-    /// What is on record of the embedded replicas of a database, or of one that had this name before.
+    /// Returns the embedded replica generations of the database `name`, or of an earlier database with that name.
     pub fn generations(&self, name: &str) -> Option<Generations> {
         self.rest.embedded.get(name).copied()
     }
 
-    /// What a database was before each time that it was undeleted, newest first.
+    /// Returns a database's previous identities, one for each undeletion, newest first.
     pub fn former(&self, database: LocalId) -> impl Iterator<Item = &Former> {
         let all = &self.rest.former;
         std::iter::successors(all.get(&database), |former| all.get(&former.id)).take(all.len())
     }
 
-    /// All databases that were undeleted, also those that are deleted again, with what each was before.
+    /// Returns all undeleted databases, including those deleted again, each with its previous identity.
     pub fn undeleted(&self) -> impl Iterator<Item = (LocalId, &Former)> {
         let all = self.rest.former.iter();
         all.map(|(database, former)| (*database, former))
     }
 
-    /// What a branch begins with, if it got its name before its content. A copy of it that is empty must not be read.
+    /// Returns the initial state of a branch that got its name before its content. An empty copy of it must not be read.
     pub fn origin(&self, database: LocalId) -> Option<Origin> {
         self.rest.origins.get(&database).copied()
     }
@@ -339,12 +339,12 @@ impl Catalogue {
         listed.map(|(branch, origin)| (*branch, *origin))
     }
 
-    /// Returns what the restores of the cluster did to a state of a database.
+    /// Returns whether a database's `state` survived the restores of the cluster.
     pub fn fate(&self, database: LocalId, state: Position) -> Fate {
         self.ends.fate(database, state)
     }
 
-    /// Returns what the history must confirm before a state counts as kept. `None`: [`Self::fate`] says all that can be known.
+    /// Returns the history lookup needed to confirm that `state` survived a restore. `None`: [`Self::fate`] is final.
     pub fn ancestry_query(&self, database: LocalId, state: Position) -> Option<AncestryQuery> {
         AncestryQuery::between(database, state, self.ends.end_for(database, state)?)
     }
@@ -364,7 +364,7 @@ impl Catalogue {
         Ok(AncestryQuery::between(database, wanted, end))
     }
 
-    /// What is on record of a node of the cell.
+    /// Returns the entry of a current or former member of the cell.
     pub fn member(&self, node: NodeId) -> Option<&MemberEntry> {
         self.rest.members.get(&node)
     }

@@ -1,6 +1,6 @@
 //! The catalogue's table of the positions at which databases were deleted.
 //!
-//! A voter's history may lack a database's last transactions. Once the files are gone, only this table can tell.
+//! A voter's history may lack a database's last transactions. Once the files are gone, only this table reveals the gap.
 
 use tidemark_protocol::{Epoch, LocalId, Position, Seq, Statement, Value};
 
@@ -16,7 +16,7 @@ CREATE TABLE IF NOT EXISTS last_positions(
   PRIMARY KEY(deleted_ms, uuid)
 ) STRICT, WITHOUT ROWID";
 
-/// Returns the statements that record a database's position, and forget the deletions before `horizon_ms`.
+/// Returns the statements that record a database's position, and prune the deletions before `horizon_ms`.
 pub fn record(
     database: LocalId,
     last: Position,
@@ -33,7 +33,7 @@ pub fn record(
     ]
 }
 
-/// Returns where a deleted database ended, if that is on record. Blocks.
+/// Returns the last epoch and sequence number of a deleted database, if recorded. Blocks.
 pub fn read<E>(
     database: LocalId,
     run: impl Fn(Statement) -> Result<Vec<Vec<Value>>, E>,

@@ -26,13 +26,13 @@ const REPLACE: &str =
 pub struct MemberEntry {
     /// The node.
     pub node: NodeId,
-    /// The life of its data directory.
+    /// The random identity of the node's data directory.
     pub incarnation: Incarnation,
-    /// Base URL under which it was reached when it joined.
+    /// The node's base URL when it joined.
     pub url: String,
-    /// When it asked to join: ISO 8601 with milliseconds and `Z`.
+    /// When the node asked to join, in ISO 8601 with milliseconds and `Z`.
     pub joined_at: String,
-    /// When it was told to leave, in the same form.
+    /// When the node's removal was requested, in the format of `joined_at`.
     pub left_at: Option<String>,
 }
 

@@ -16,18 +16,18 @@ CREATE TABLE IF NOT EXISTS moved_requests(
   requests BLOB NOT NULL
 ) STRICT";
 
-/// Some of the writes that led to a state of a database.
+/// The request ids of recent writes that a database brought along when it moved here at `position`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MovedRequests {
     pub target: LocalId,
     pub position: Position,
-    /// When they arrived, in milliseconds since 1970.
+    /// When the ids arrived, in milliseconds since 1970.
     pub at_ms: u64,
     pub requests: Vec<RequestId>,
 }
 
 impl MovedRequests {
-    /// Returns the statements that add them and forget old ones, or none if there are no requests.
+    /// Returns the statements that store the ids and delete expired rows, or none if there are no ids.
     pub fn record(&self) -> Vec<Statement> {
         if self.requests.is_empty() {
             return Vec::new();

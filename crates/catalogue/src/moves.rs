@@ -5,7 +5,7 @@
 //!                 └──> refused                         └──> dropped
 //! ```
 //!
-//! Every statement names the state that it changes. So one that runs twice or late changes nothing.
+//! Every statement checks the row's current state, so a repeated or delayed statement changes nothing.
 
 pub mod recovery;
 pub mod steps;
@@ -37,11 +37,11 @@ CREATE INDEX moves_by_uuid ON moves(uuid);
 CREATE INDEX moves_by_name ON moves(name);
 CREATE INDEX moves_by_state ON moves(state);";
 
-/// The targets of older moves have long told the home.
+/// Selects the most recent moves out of this cell. The targets of older moves notified the home cell long ago.
 const GIVEN: &str = "SELECT json_array(uuid, number) FROM moves WHERE state = 'given' \
                      ORDER BY rowid DESC LIMIT 10000";
 
-/// How far an attempt has come in this cell.
+/// The state of a move attempt in this cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RowState {
     /// At the source: the move was asked for, and is not decided.
@@ -52,7 +52,7 @@ pub enum RowState {
     Refused,
     /// At the target: the copy is hidden.
     Copying,
-    /// At the target: the database is served, and the source has yet to hear that.
+    /// At the target: the database is served, and the source has not been notified yet.
     Open,
     /// At the target: the source has deleted its copy.
     Done,
@@ -78,7 +78,7 @@ impl RowState {
 /// One attempt to move a database.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MoveRow {
-    /// The local id at the target. It names the attempt.
+    /// The local id at the target. It also identifies the attempt.
     pub target: LocalId,
     /// The local id at the source.
     pub source: LocalId,
@@ -86,10 +86,10 @@ pub struct MoveRow {
     pub name: String,
     /// How often the database has moved if this attempt succeeds.
     pub number: u32,
-    /// The other cell.
+    /// The target cell in the source's row, and the source cell in the target's row.
     pub cell: CellId,
     pub state: RowState,
-    /// The state in which the database was given.
+    /// The position at which the source handed the database over.
     pub position: Option<Position>,
     /// Why the attempt was refused or dropped.
     pub reason: Option<String>,
@@ -168,7 +168,7 @@ pub async fn arrival(tables: &dyn Tables, local: LocalId) -> Result<Option<MoveR
     .await
 }
 
-/// Returns the attempts that leave work for this cell. Those that are given count while their hidden copy exists.
+/// Returns the attempts that leave work for this cell. A `Given` attempt counts while its hidden copy exists.
 pub async fn unfinished(tables: &dyn Tables) -> Result<Vec<MoveRow>, Failure> {
     let condition = "state IN ('leaving', 'copying', 'open') OR (+state = 'given' AND source IN \
         (SELECT uuid FROM databases WHERE name >= '!given-' AND name < '!given.'))";
@@ -267,7 +267,7 @@ pub fn require_attempt(target: LocalId) -> Statement {
     require("SELECT 1 FROM moves WHERE target = ?", text(target))
 }
 
-/// At the source: decides that the database stays, unless the attempt is decided.
+/// At the source: returns the statements that refuse a move, unless it is decided already.
 pub fn refuse(target: LocalId, reason: &str, now_ms: u64) -> Vec<Statement> {
     let sql = "UPDATE moves SET state = 'refused', reason = ?, at_ms = ? WHERE target = ? AND state = 'leaving'";
     vec![statement(

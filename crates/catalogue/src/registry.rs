@@ -5,9 +5,9 @@
 //!    └──────> withdrawn
 //! ```
 //!
-//! A claim enters only if its UUID is new and no claimed or named row has its name. That alone keeps names unique. All else
-//! is a [`Notice`] of what a cell has committed. A notice replaces a row whose (moves, epoch, change) is lower, so it may come
-//! twice or late. Deleted and withdrawn rows stay for a while, so that a late claim or notice cannot take their place.
+//! A claim is inserted only if its UUID is new and no claimed or named row has its name. That alone keeps names unique. All else is a
+//! [`Notice`] of what a cell has committed. A notice replaces a row whose (moves, epoch, change) is lower, so duplicate and delayed
+//! notices are harmless. Deleted and withdrawn rows stay for a while, so that a late claim or notice cannot take their place.
 
 mod generations;
 mod names;

@@ -1,6 +1,6 @@
-//! The catalogue's table of the replicas that have ever connected to this cell. The first of them creates it.
+//! The catalogue's table of the replicas that have ever connected to this cell. It is created on the first connection.
 //!
-//! A replica that is cut off keeps its copies and its counts of usage, so a row stays until an operator has it forgotten.
+//! A replica that is cut off keeps its copies and its counts of usage, so a row stays until an operator removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,14 +26,14 @@ const COMPLETE_IN: &str = "replicas_complete_in";
 pub struct ReplicaRecord {
     #[serde(flatten)]
     pub replica: KnownReplica,
-    /// If several replicas were ever connected under this id at one time, these are their URLs. A data directory was copied.
+    /// The URLs of all replicas that were connected under this id at once, which happens if a data directory was copied.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub shared_by: BTreeSet<String>,
 }
 
 impl ReplicaRecord {
-    /// Returns the record that stands for the replicas which a cell may have failed to list. Its id is different in each `epoch`,
-    /// so that a script which forgets one does not confirm a later loss.
+    /// Returns a placeholder record for replicas that a cell may have failed to list. Its id differs in each `epoch`, so that a
+    /// script that removes one placeholder does not also dismiss a later loss.
     pub fn of_unlisted(unlisted: Unlisted, epoch: Epoch, region: Region) -> Self {
         let replica = KnownReplica {
             node: NodeId(!(u64::from(unlisted.cell.0) << 32 | u64::from(epoch.0))),
@@ -45,7 +45,7 @@ impl ReplicaRecord {
         Self { replica, shared_by }
     }
 
-    /// Takes the place of an earlier record of the same id. An id that was shared stays shared.
+    /// Inserts this record into `all`, replacing any with the same id but keeping its `shared_by` URLs.
     pub fn add_to(mut self, all: &mut BTreeMap<NodeId, Self>) {
         let earlier = all.remove(&self.replica.node);
         self.shared_by
@@ -77,7 +77,7 @@ pub async fn is_complete(tables: &dyn Tables, epoch: Epoch) -> Result<bool, Fail
     Ok(!tables.read(LocalId::CATALOGUE, select).await?.is_empty())
 }
 
-/// Returns the statements that record these replicas. They write nothing if all are recorded as they are. A shared id stays shared.
+/// Returns the statements that upsert these replicas. Unchanged rows are not written. An id marked as shared stays marked.
 pub fn record(replicas: &[ReplicaRecord]) -> Vec<Statement> {
     let upsert = "INSERT INTO replicas VALUES (?1, json_patch('{}', ?2)) ON CONFLICT DO UPDATE \
                   SET record = json_patch(record, ?2) WHERE record <> json_patch(record, ?2)";

@@ -12,7 +12,7 @@ pub fn first_schema() -> String {
     [settings::SCHEMA, databases::SCHEMA, members::SCHEMA].join("\n")
 }
 
-/// Returns the statements that make a catalogue that of one cell among several.
+/// Returns the statements that prepare a catalogue for a cluster of several cells.
 pub fn cell_schema(own: CellId) -> Vec<Statement> {
     vec![
         statement(PLACEMENT_SCHEMA, []),

@@ -19,18 +19,18 @@ use crate::tables::{Tables, read_json};
 pub(crate) const SCHEMA: &str = "\
 CREATE TABLE settings(key TEXT PRIMARY KEY NOT NULL, value ANY NOT NULL) STRICT, WITHOUT ROWID;";
 
-/// Setting: sixteen bytes, the key of the check in bookmarks.
+/// Setting: the 16-byte key that signs bookmarks.
 pub const BOOKMARK_KEY: &str = "bookmark_key";
 /// Setting: the region of the cell's first leader.
 pub const PRIMARY_REGION: &str = "primary_region";
-/// What the key of a setting begins with that calls back a signed token; the rest is the token's identifier. Its value is when
-/// the token expires, in seconds since 1970, or 0 for never. Versions that know nothing of it leave it alone.
+/// Setting prefix for a revoked token, followed by the token's id. The value is its expiry in seconds since 1970, or 0 for never.
+/// Older releases ignore these settings.
 pub const REVOKED: &str = "revoked/";
 /// What the key of a setting begins with that has the [`Generations`](tidemark_protocol::embedded::Generations) of a database's embedded replicas; the rest is the name of
 /// the database. It stays when the database is deleted.
 pub const EMBEDDED: &str = "embedded/";
-/// What the key of a setting begins with that has the [`Former`] of an undeleted database; the rest is its UUID. It stays
-/// when the database is deleted, which may come back once more, and goes when the former history is too old to be kept.
+/// Setting prefix for the [`Former`] of an undeleted database, followed by its UUID. The setting survives another deletion, as the
+/// database may be undeleted again. It is removed when the former history expires.
 pub const FORMER: &str = "former/";
 /// What the key of a setting begins with that has the [`Origin`](tidemark_protocol::catalogue::Origin) of a branch; the rest is its UUID. Only a branch has one that
 /// got its name before its content.
@@ -38,14 +38,14 @@ pub const ORIGIN: &str = "origin/";
 /// What the key of a setting begins with that has a database's [`CatalogueEntry::size_limit`](tidemark_protocol::CatalogueEntry::size_limit); the rest is its local id. It
 /// stays as long as the record of the database's deletion.
 pub const SIZE_LIMIT: &str = "size_limit/";
-/// What the key of a setting begins with that has a database's [`Attributes`] as JSON; the rest is its local id. It stays as
-/// long as the record of the database's deletion.
+/// Setting prefix for a database's [`Attributes`] as JSON, followed by its local id. The setting is kept as long as the record of the
+/// database's deletion.
 pub const ATTRIBUTES: &str = "attributes/";
 /// Setting: the number of the newest row of the table `erasures`. A cell that has erased nothing has neither.
 pub const ERASURES: &str = "erasures";
-/// What the key of a setting begins with that has the region of a member; the rest is the member's incarnation.
+/// Setting prefix for a member's region, followed by the member's incarnation.
 pub const REGION: &str = "region/";
-/// The prefix of the keys of the settings that each have a [`ClockStep`] as JSON.
+/// Setting prefix for a [`ClockStep`] as JSON.
 pub const CLOCK_STEP: &str = "clock_step/";
 /// Setting: the number of this cell, as an integer. A cluster of one cell has none.
 pub const OWN_CELL: &str = "cell";
@@ -57,37 +57,37 @@ pub const CHANGES: &str = "changes";
 pub const REPORTED: &str = "reported/";
 /// The prefix of the settings that have the epoch of a cell's last rejoin.
 pub const FENCED: &str = "fenced/";
-/// The prefix of the home's settings for cells that were removed as lost, until the others have dealt with that.
+/// The key prefix of the home's settings that mark a cell as lost, until the other cells are reconciled.
 pub const LOST: &str = "lost/";
 
 const SET_SETTING: &str = "INSERT OR REPLACE INTO settings(key, value) VALUES (?, ?)";
-/// Expired tokens are refused without a record.
+/// Deletes the revocations of expired tokens, which are rejected anyway.
 const FORGET_EXPIRED: &str =
     "DELETE FROM settings WHERE substr(key, 1, ?) = ? AND value BETWEEN 1 AND ?";
-/// A revocation never becomes shorter, so a late retry cannot undo a later one. 0 stands for a token that never expires.
+/// Upserts a revocation. Its expiry only grows, so a late retry cannot undo a newer revocation. 0 means no expiry.
 const REVOKE: &str = "INSERT INTO settings(key, value) VALUES (?, ?) ON CONFLICT(key) DO UPDATE \
     SET value = excluded.value WHERE value <> 0 AND (excluded.value = 0 OR excluded.value > value)";
-/// Each edit works on the stored value, so two at the same time both count.
+/// Updates a database's access and token generation from their stored values, so that concurrent edits both apply.
 const RESTRICT: &str = "UPDATE settings SET value = json_set(value, \
     '$.access', iif(?1 IS NULL OR coalesce(value ->> 'access', 'full') IS ?2, coalesce(value ->> 'access', 'full'), ?1), \
     '$.token_generation', coalesce(value ->> 'token_generation', 0) + ?3) WHERE key = ?4";
-/// `0` is the character after `/`.
+/// Deletes expired clock steps. The key range matches the prefix, because `0` is the character after `/`.
 const FORGET_STEPS: &str = "DELETE FROM settings WHERE key >= 'clock_step/' AND key < 'clock_step0' \
                             AND max(value ->> 'from_ms', value ->> 'to_ms') < ?";
 const RECORD_ENDS: &str =
     "INSERT OR REPLACE INTO settings(key, value) SELECT key, value FROM json_each(?)";
-/// How many ends one statement records. That is about 90 KB.
+/// How many epoch ends one statement records: about 90 KB.
 const ENDS_PER_STATEMENT: usize = 1000;
 
-/// What an undeleted database was before it was deleted.
+/// The identity that an undeleted database had before its deletion.
 #[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
 #[display("{id} {created_at} {undeleted_ms}")]
 pub struct Former {
-    /// The local id that it had, under which that part of its history is kept.
+    /// The previous local id, under which the earlier history is stored.
     pub id: LocalId,
-    /// When it was created, in ISO 8601.
+    /// The previous creation time, in ISO 8601.
     pub created_at: String,
-    /// When it was undeleted, in milliseconds since 1970. Every state under that id is older.
+    /// When the database was undeleted, in milliseconds since 1970. Every state under `id` is older.
     pub undeleted_ms: u64,
 }
 
@@ -127,7 +127,7 @@ pub fn set_revoked(token: &RevokedToken) -> Statement {
     statement(SET_SETTING, [key, integer(token.expires.unwrap_or(0))])
 }
 
-/// Returns the statement that gives a listed database a size limit of its own, or takes that away.
+/// Returns the statement that sets or removes the individual size limit of a database in the catalogue.
 pub fn set_size_limit(database: LocalId, limit: Option<u64>) -> Statement {
     let set = "INSERT OR REPLACE INTO settings(key, value) SELECT ? || uuid, ? FROM databases WHERE uuid = ?";
     match limit {

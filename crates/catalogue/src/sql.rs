@@ -16,7 +16,7 @@ pub fn text(value: impl Display) -> Value {
     Value::Text(value.to_string())
 }
 
-/// Numbers beyond SQLite's range become its largest.
+/// Converts a number to an SQL value, saturating at `i64::MAX`.
 pub fn integer(number: u64) -> Value {
     Value::Integer(number.try_into().unwrap_or(i64::MAX))
 }

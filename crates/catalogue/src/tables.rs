@@ -32,7 +32,7 @@ pub trait Tables: Debug + Send + Sync + 'static {
 /// The result of [`Tables::write`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Written {
-    /// Whether it changed anything. If not, it is no proof that the term still lasts.
+    /// Whether the transaction changed anything. If not, its success does not prove that this node still leads.
     pub wrote: bool,
     /// Whether an earlier try of the request was committed, so that these statements did not run.
     pub repeated: bool,

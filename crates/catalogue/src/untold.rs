@@ -1,7 +1,7 @@
-//! The catalogue's table `untold`: what the home has yet to hear about this cell's databases.
+//! The outbox (the catalogue's table `untold`): changes to this cell's databases that have not reached the home cell.
 //!
-//! Triggers fill it in the transaction that makes the change, with at most one row for each database. The leader tells the
-//! home, and then deletes the rows. After a crash in between, the next leader tells them again.
+//! Triggers fill it in the transaction that makes the change, with at most one row for each database. The leader sends the rows to
+//! the home, and then deletes them. After a crash in between, the next leader sends them again.
 
 use tidemark_protocol::{Failure, LocalId, RequestId, Statement};
 
@@ -44,8 +44,8 @@ fn entry_json(row: &str) -> String {
     )
 }
 
-/// Returns the statement that adds the request to the notice of a deletion. It runs after the deletion. Cells that run 0.2.0
-/// have no table `answers`, and recognize a retry by this.
+/// Returns the statement that adds the request id to a deletion's outbox row. Run it after the deletion. Cells that run 0.2.0 have no
+/// table `answers`, and recognize a retry by this id.
 pub fn note_deleted_by(database: LocalId, request: RequestId) -> Statement {
     let sql = "UPDATE untold SET deleted_by = ? WHERE id = ?";
     statement(sql, [text(request), text(database)])

@@ -1,4 +1,4 @@
-//! What a voter, and above all a leader, does for its cluster in the background.
+//! The background tasks of a voter in a cluster of several cells. Most run only on the leader.
 
 use futures_util::future::BoxFuture;
 

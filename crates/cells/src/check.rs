@@ -1,4 +1,4 @@
-//! Holds back a leader's answers until it has compared its cell with what the other cells know of it.
+//! Delays a leader's answers until it has checked with the other cells that its own cell is not replaced or stale.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::waits::ROUND_WAIT;
 
-/// A process that did not run for this long may have been replaced meanwhile. A rejoin waits as long for the old voters.
+/// A process that was paused for this long may have been replaced. A rejoin waits as long for the old voters.
 pub(crate) const PAUSE_NOTICED: Duration = Duration::from_secs(1);
-/// How often the process notes that it runs.
+/// How often the process records a timestamp, to detect pauses.
 const TICK: Duration = Duration::from_millis(100);
-/// The longest wait for the check: a round of questions, and the comparison.
+/// The longest wait for the check: one round of requests to the other cells, and the comparison.
 const WAIT_MAX: Duration = ROUND_WAIT.saturating_add(Duration::from_secs(1));
 
 /// Whether this voter has checked that its cell was not replaced. A cluster of one cell always passes.
@@ -28,9 +28,9 @@ pub struct ReplacementCheck {
 
 #[derive(Clone, Copy, Debug)]
 struct State {
-    /// Whether the other cells were asked since the start or the last pause, and no answer speaks against this cell.
+    /// Whether the other cells were queried since the start or the last pause, and none reported this cell as replaced.
     has_asked: bool,
-    /// The last term in which this voter has also compared those answers with the newest catalogue.
+    /// The last term in which this voter compared the other cells' responses with its newest catalogue.
     compared: Option<Term>,
     ran_at: Instant,
 }
@@ -60,12 +60,12 @@ impl Default for ReplacementCheck {
 }
 
 impl ReplacementCheck {
-    /// Notes that the cluster has several cells.
+    /// Enables the check, because the cluster has several cells.
     pub fn require(&self) {
         self.is_required.store(true, Ordering::Release);
     }
 
-    /// Whether the leader of `term` may take requests. Without a term: whether it may answer those that it has taken.
+    /// Whether the leader of `term` may accept requests. With `None`: whether it may answer requests already accepted.
     pub fn has_passed(&self, term: Option<Term>) -> bool {
         self.failure.get().is_none()
             && (!self.is_required.load(Ordering::Acquire) || self.state.borrow().passes(term))
@@ -76,7 +76,7 @@ impl ReplacementCheck {
         if self.has_passed(term) {
             return true;
         }
-        // The box keeps this future out of that of every request.
+        // Boxed, so that this future does not enlarge the future of every request.
         Box::pin(timeout(WAIT_MAX, self.ended(term))).await == Ok(true)
     }
 
@@ -96,7 +96,7 @@ impl ReplacementCheck {
         self.failure.get().cloned()
     }
 
-    /// Resolves once that is known.
+    /// Resolves once the check has failed.
     pub(crate) async fn failed(&self) {
         let mut changes = self.state.subscribe();
         while self.failure.get().is_none() && changes.changed().await.is_ok() {}
@@ -120,7 +120,7 @@ impl ReplacementCheck {
         }
     }
 
-    /// Resolves when the process runs again after a pause. Requests notice the pause by themselves, as they may run first.
+    /// Resolves when the process resumes after a pause. Requests may run earlier, so they also check for a pause.
     pub(crate) async fn paused(&self) {
         let mut has_run = true;
         while has_run {

@@ -7,10 +7,11 @@
 //! After any failure, this leader or the next removes the unfinished row. Naming and removing both reach the home through
 //! [`crate::untold`], so every claim ends as named or withdrawn, even one whose answer was lost or that arrives late.
 //!
-//! Another claim of the name waits for that end. If it has the same request id, it is a retry that went to another cell or
+//! Another claim of the name waits for that outcome. If it has the same request id, it is a retry that went to another cell or
 //! leader, and it is answered with the first database.
 //!
-//! The home may hear of a deletion after the client. So a name is refused as taken only if its database is still found.
+//! A deletion may be acknowledged to the client before the home is notified. So a name is refused as taken only if its database is
+//! still found.
 
 use fail::fail_point;
 use futures_util::future::BoxFuture;
@@ -35,7 +36,7 @@ use crate::waits::{HOME_WAIT, PAUSE_MAX, PAUSE_MIN};
 /// The outcome of [`Cluster::claim`].
 #[derive(Debug)]
 pub enum Claimed {
-    /// The name is granted. These statements belong in the transaction that gives it.
+    /// The name is granted. These statements must run in the transaction that names the database.
     Granted(Vec<Statement>),
     /// An earlier try of the request created this database.
     Before(DatabaseInfo),
@@ -44,12 +45,12 @@ pub enum Claimed {
 /// The home's answer to a claim.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Verdict {
-    /// The claim's own row, if it is granted.
+    /// The registry row that holds the name. If the claim is granted, this is the claim's own row.
     holder: Option<Row>,
     generations: Option<GenerationRange>,
-    /// The request that deleted the last database of this name. It matters if that cell or the home runs 0.2.0.
+    /// The request that deleted the last database of this name. Needed if its cell or the home cell runs 0.2.0.
     deleted_by: Option<RequestId>,
-    /// The first answers that concern earlier databases of this name, if the claim is granted.
+    /// The stored answers for earlier databases of this name, if the claim is granted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     answers: Vec<AnswerRow>,
 }
@@ -118,7 +119,7 @@ impl Cluster {
                         let inherited = self.inherit(term, &claim.entry, &verdict).await;
                         return inherited.map(Claimed::Granted).map_err(failed);
                     }
-                    // This cell may know more of the holder than the home does.
+                    // The name's holder is in this cell, so the home cell may be out of date. Wait for the outbox, and retry.
                     Some(ref holder) if holder.cell == self.own() && !has_told => {
                         self.wait_told(deadline).await.map_err(failed)?;
                         has_told = true;
@@ -158,7 +159,7 @@ impl Cluster {
         })
     }
 
-    /// Takes over what belongs to the name from the database that had it before, perhaps in another cell.
+    /// Takes over the stored answers and generations of the previous database of this name, perhaps from another cell.
     async fn inherit(
         &self,
         term: Term,
@@ -166,7 +167,7 @@ impl Cluster {
         verdict: &Verdict,
     ) -> Result<Vec<Statement>, Failure> {
         if verdict.deleted_by.is_some() {
-            // A retry of that deletion must not delete the new database. Any write under its id makes it a repeated one.
+            // A retried deletion must not delete the new database. A no-op write under its request id marks it as done.
             let touch = vec![databases::touch(entry.id)];
             self.voter
                 .write(term, LocalId::CATALOGUE, touch, verdict.deleted_by)
@@ -181,8 +182,8 @@ impl Cluster {
         Ok(statements)
     }
 
-    /// Returns the first answer if an earlier try of the request created a database of the rival's name. Otherwise it fails,
-    /// unless the rival is deleted.
+    /// Handles a name conflict with `rival`. Returns the database if an earlier try of the request created it, and `None` if `rival`
+    /// is deleted. Fails otherwise.
     async fn created_by(
         &self,
         term: Term,
@@ -196,7 +197,7 @@ impl Cluster {
         let question = Question::FirstAnswer(request);
         let asked = self.ask_home(term, question, Deadline::after(HOME_WAIT));
         let row: Option<AnswerRow> = match asked.await {
-            // A home that runs 0.2.0 does not know the question.
+            // A home cell that runs 0.2.0 does not support this request.
             Err(failure) if failure.kind == FailureKind::BadRequest => None,
             asked => asked.map_err(|it| not_granted(name, &it))?,
         };
@@ -207,7 +208,7 @@ impl Cluster {
         }
     }
 
-    /// Asks the cells for a database that the registry has.
+    /// Fails unless a lookup in the cells confirms that the database of this registry row is deleted.
     async fn require_deleted(&self, Row { cell, entry, .. }: &Row) -> Result<(), Failure> {
         let (name, uuid) = (&entry.name, entry.uuid.to_string());
         match self.directory.find(&uuid, Deadline::after(HOME_WAIT)).await {
@@ -241,7 +242,7 @@ impl Cluster {
         if holder.is_none() {
             open?;
         }
-        // Only the home's catalogue has the generations of databases that were deleted before cells began.
+        // Only the home's catalogue has the generations of databases deleted while the cluster had one cell.
         let own = GenerationRange::of(&*self.catalogue()?, name, self.position()?.epoch);
         let ranges = own.into_iter().chain(registry.generations(name).await?);
         let predecessor = registry.predecessor(name).await?;
@@ -291,7 +292,7 @@ fn created(row: &AnswerRow, name: &str) -> Option<DatabaseInfo> {
     (created.name == name).then_some(created)
 }
 
-/// The outcome is known even if that of the claim is not: the database never gets its name.
+/// The failure for a claim that failed. Even if the claim's outcome is unknown, the database is never created.
 fn not_granted(name: &str, failure: &Failure) -> Failure {
     let text = format!(
         "database '{name}' was not created, because the home cell did not grant its name: {failure}"

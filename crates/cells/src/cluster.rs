@@ -1,4 +1,4 @@
-//! The state of a voter's part in its cluster. The modules above this one add its work.
+//! A voter's state for working with other cells. Other modules of this crate add the methods.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -29,10 +29,10 @@ pub trait OwnCell: Debug + Send + Sync + 'static {
     /// Returns the members by id, with those that are joining. Fails while the region of one is unknown.
     fn voters(&self) -> Result<Vec<CellVoter>, Failure>;
 
-    /// Whether a member makes a backup. Returns `None` while none does and some have not said.
+    /// Whether any member makes a backup. Returns `None` if none is known to and some have not reported yet.
     fn backup(&self) -> Option<bool>;
 
-    /// Commits the statements with which cells begin, if all members and connected replicas know cells.
+    /// Commits the statements that enable multiple cells, if all members and connected replicas support cells.
     async fn begin_cells(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure>;
 
     /// Describes a visible database, by its local id.
@@ -51,11 +51,11 @@ pub struct ClusterConfig {
     /// How long this cell can undelete a database.
     pub history: Duration,
     pub secret: ClusterSecret,
-    /// Whether this cell is the rehearsal of a recovery.
+    /// Whether this cell was recovered with `--rehearsal`, as a test.
     pub is_rehearsal: bool,
 }
 
-/// The cluster, as one voter takes part in it. With one cell it only answers questions about settings and names.
+/// One voter's view of the cluster. With a single cell it only answers lookups of settings and names.
 pub struct Cluster {
     pub(crate) config: ClusterConfig,
     pub(crate) voter: Arc<dyn Voter>,
@@ -65,16 +65,16 @@ pub struct Cluster {
     pub(crate) progress: watch::Sender<Progress>,
     /// Held at the home while it changes the list of cells.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// Shared while a cluster of one cell gives a name. A new cell waits for those names.
+    /// Read-locked while a single-cell cluster names a database. Admitting a new cell takes the write lock.
     pub(crate) naming: RwLock<()>,
-    /// When this leader last had the home's settings, or else began to ask for them.
+    /// When this leader last received the home cell's settings, or else began to request them.
     pub(crate) settings_at: Mutex<Option<Instant>>,
     /// The term in which this node leads a recovered cell that has yet to rejoin.
     pub(crate) rejoining: watch::Sender<Option<Term>>,
     pub(crate) check: Arc<ReplacementCheck>,
-    /// The newest state of each other cell's catalogue that this process has heard of.
+    /// The newest catalogue position of each other cell that this process has seen.
     pub(crate) seen: Mutex<BTreeMap<CellId, Position>>,
-    /// What the other cells have said about this one.
+    /// The other cells' responses in the check whether this cell was replaced.
     pub(crate) heard: watch::Sender<Answers>,
     pub(crate) stopping: watch::Sender<bool>,
 }
@@ -106,7 +106,7 @@ impl Cluster {
         })
     }
 
-    /// Ends the long polls, which would delay this node's stop.
+    /// Ends the long polls, which would delay this node's shutdown.
     pub fn retire(&self) {
         self.stopping.send_replace(true);
     }
@@ -164,11 +164,11 @@ impl Debug for Cluster {
     }
 }
 
-/// How far the leader has told the home in this term.
+/// The leader's progress in sending catalogue changes to the home cell in this term.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
-    /// The home has heard all up to this change of the catalogue.
+    /// The home cell has acknowledged all catalogue changes up to this number.
     pub(crate) told: Option<u64>,
-    /// The last try to tell the home failed with this.
+    /// The error of the last attempt to notify the home cell, if it failed.
     pub(crate) failure: Option<Failure>,
 }

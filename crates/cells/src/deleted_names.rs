@@ -1,6 +1,6 @@
-//! Tells whether a name's database was deleted so recently that it can still be undeleted.
+//! Checks whether a name's database was deleted so recently that it can still be undeleted.
 //!
-//! The home knows that for all cells, so the answer does not depend on the cell that had the database.
+//! The home cell records the deletions of all cells, so the answer does not depend on the cell that had the database.
 
 use futures_util::future::BoxFuture;
 use tidemark_catalogue::deletions;
@@ -13,7 +13,8 @@ use crate::questions::Question;
 use crate::waits::HOME_WAIT;
 
 impl Cluster {
-    /// The home may have yet to hear of a deletion in another cell, unless it has granted the name anew.
+    /// Whether a database of this name can still be undeleted. May miss another cell's deletion that has not reached the home cell,
+    /// unless the home has granted the name again.
     pub fn was_deleted<'a>(
         &'a self,
         term: Term,
@@ -34,7 +35,7 @@ impl Cluster {
         })
     }
 
-    /// Answers as the home. Its own catalogue has the deletions from before the cluster had cells.
+    /// The home cell's side of `was_deleted`. Its own catalogue has the deletions from when it was the only cell.
     pub(crate) async fn was_deleted_anywhere(&self, name: &str) -> Result<bool, Failure> {
         let registry = self.registry();
         Ok(registry.was_deleted(name, self.clock.expiry_ms()).await?

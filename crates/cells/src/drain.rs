@@ -1,4 +1,4 @@
-//! Closes a cell to new databases, and moves the others away.
+//! Closes a cell to new databases, and moves its existing databases away.
 //!
 //! The command asks for one round after another. Each round begins a few ordinary moves. Only the cell's state and those moves
 //! are stored, so a drain can be interrupted, repeated or undone at any time.
@@ -17,15 +17,15 @@ use crate::operations::Operations;
 use crate::steps::{Drain, Step};
 use crate::waits::HOME_WAIT;
 
-/// The moves that a drain has under way at a time.
+/// The most moves that a drain runs concurrently.
 const MOVING_MAX: usize = 32;
-/// The databases that one answer names as unable to leave.
+/// The most databases that one response lists as unable to move.
 const NAMED_MAX: usize = 100;
 
-/// What is left after a round.
+/// The state of a drain after one round of moves.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct DrainProgress {
-    /// The cell's last attempt before this drain. A database whose later attempt was refused is not tried again.
+    /// The last rowid in the cell's `moves` table before this drain. A later move that was refused is not retried.
     pub after: u64,
     pub databases: usize,
     /// Whether another round may get further.
@@ -43,7 +43,7 @@ impl DrainProgress {
 }
 
 impl Operations {
-    /// Runs a round, at the home.
+    /// Runs the home cell's part of one round of a drain.
     pub(crate) async fn drain(&self, term: Term, drain: Drain) -> Result<DrainProgress, Failure> {
         self.check_rejoined()?;
         let cell = self.entry_of(drain.cell)?.id;
@@ -78,7 +78,7 @@ impl Operations {
         self.ask(cell, Step::CancelMoves).await
     }
 
-    /// Runs a round, at the cell.
+    /// Runs one round of a drain in the cell that is being drained.
     pub(crate) async fn move_away(&self, drain: &Drain) -> Result<DrainProgress, Failure> {
         self.check_rejoined()?;
         let voter = &*self.cluster.voter;

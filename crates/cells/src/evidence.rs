@@ -1,4 +1,4 @@
-//! What a voter asks other cells about its own, and what they answer. [`crate::replaced`] acts on it.
+//! The messages with which a voter checks whether its cell is replaced or stale. [`crate::replaced`] acts on them.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,21 @@ use tidemark_protocol::{ClusterId, Epoch, LocalId, Position};
 /// The path to which an [`Inquiry`] is posted.
 pub(crate) const EVIDENCE_PATH: &str = "/tidemark/v1/cells/evidence";
 
-/// The path to which it is posted at a voter of the asker's own cell.
+/// The path at which a voter fetches the evidence that another voter of its own cell has collected.
 pub(crate) const HEARD_PATH: &str = "/tidemark/v1/cells/evidence/heard";
 
 /// The most moves in one answer.
 pub(crate) const ARRIVALS_MAX: usize = 10_000;
 
-/// A voter asks what another cell knows about its own.
+/// A voter's request for another cell's records about the voter's own cell.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Inquiry {
     pub(crate) cluster: ClusterId,
     /// The cell that asks.
     pub(crate) cell: CellId,
-    /// The newest epoch of the asked cell that the asker knows.
+    /// The newest epoch of the receiving cell that the sender has seen.
     pub(crate) asked_epoch: Epoch,
-    /// Whether it wants [`Evidence::arrivals`]. It does until a leader has answered once.
+    /// Whether to include [`Evidence::arrivals`]. Set until a leader has answered once.
     pub(crate) wants_arrivals: bool,
 }
 
@@ -35,12 +35,12 @@ pub(crate) struct Evidence {
     pub(crate) from: CellId,
     /// The state of the answering voter's catalogue.
     pub(crate) catalogue: Position,
-    /// Whether that voter leads. A follower may lack the newest facts.
+    /// Whether the answering voter is the leader. A follower's data may be stale.
     pub(crate) leads: bool,
-    /// The epoch of the asking cell, if that was recovered.
+    /// The epoch of the asking cell, if it has been recovered.
     pub(crate) epoch: Option<Epoch>,
     pub(crate) is_removed: bool,
-    /// The newest state of the asking cell's catalogue that is known there.
+    /// The newest catalogue position of the asking cell that the answering cell has seen.
     pub(crate) seen: Option<Position>,
     /// The newest moves from the asking cell.
     pub(crate) arrivals: Vec<Arrival>,
@@ -51,14 +51,14 @@ pub(crate) struct Evidence {
 pub(crate) struct Arrival {
     /// The local id at the source.
     pub(crate) source: LocalId,
-    /// How often the database had moved after it.
+    /// The database's number of moves, including this move.
     pub(crate) number: u32,
-    /// The epoch of the database at the time.
+    /// The epoch of the database at the time of the move.
     pub(crate) epoch: Epoch,
 }
 
 impl Evidence {
-    /// Says what the asking cell has committed, and its catalogue at `position` lacks.
+    /// Describes a commit of the asking cell that its catalogue at `position` lacks, if this evidence shows one.
     pub(crate) fn missing_from(&self, catalogue: &Catalogue, position: Position) -> Option<String> {
         let from = self.from;
         let still_owned = self.arrivals.iter().find_map(|arrival| {
@@ -78,10 +78,10 @@ impl Evidence {
     }
 }
 
-/// What the other cells have said since this voter started, or since its last pause.
+/// The evidence received from other cells since this voter started, or since its process was last paused.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Answers {
-    /// The facts from all voters of a cell in one epoch.
+    /// The merged evidence from all voters of a cell in one epoch.
     by_cell: BTreeMap<(CellId, Epoch), Evidence>,
     pub(crate) is_first_round_over: bool,
 }
@@ -91,7 +91,7 @@ impl Answers {
         self.by_cell.values()
     }
 
-    /// Returns whether the answer has anything new.
+    /// Merges a response. Returns whether it added anything new.
     pub(crate) fn add(&mut self, new: Evidence) -> bool {
         let key = (new.from, new.catalogue.epoch);
         let Some(known) = self.by_cell.get_mut(&key) else {

@@ -6,7 +6,7 @@ use tidemark_protocol::{Failure, FailureKind};
 
 use crate::waits::PAUSE_MAX;
 
-/// What a rehearsal says of itself.
+/// The message that explains the limits of a cell recovered with `--rehearsal`.
 pub const REHEARSAL: &str = "this cell is the rehearsal of a recovery: it is a cluster of its own, has no backup, reaches no \
      other node, and can never rejoin. For a real recovery, run `tidemark recover` without --rehearsal";
 

@@ -38,7 +38,7 @@ fn encoded_again(line: &[u8]) -> Option<String> {
     Some(serde_json::to_string(&line).expect("plain fields"))
 }
 
-/// Panics if a line is accepted, and its encoding then reads differently.
+/// Panics if a line decodes but does not survive a round trip.
 pub fn messages(lines: &[u8]) {
     for line in lines.split(|byte| *byte == b'\n').filter_map(encoded_again) {
         assert_eq!(encoded_again(line.as_bytes()), Some(line));

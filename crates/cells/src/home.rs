@@ -1,4 +1,4 @@
-//! How the leader of a cell asks the home, and how the home answers. Every question is safe to repeat.
+//! Requests from a cell's leader to the home cell, and their handlers. Every request is idempotent.
 
 use fail::fail_point;
 use futures_util::future::BoxFuture;
@@ -17,7 +17,7 @@ use crate::failures::{not_rejoined, refused, removed, replaced};
 use crate::questions::{HOME_PATH, Message, Question};
 
 impl Cluster {
-    /// Asks the home's leader, which may be this node.
+    /// Sends a request to the home cell's leader, which may be this node.
     pub(crate) async fn ask_home<A: DeserializeOwned>(
         &self,
         term: Term,
@@ -49,7 +49,7 @@ impl Cluster {
         message: Message,
     ) -> Result<serde_json::Value, Failure> {
         self.check_sender(&message).await?;
-        // Its registry may lack names.
+        // A recovered home cell's registry may lack names until the rejoin.
         if self.awaits_rejoin()
             && matches!(
                 message.question,
@@ -97,7 +97,7 @@ impl Cluster {
         if state == Some(CellState::Removed) {
             return Err(removed(cell));
         }
-        // The answer to a report says so in a form that the sender acts on.
+        // A replaced cell's report is not refused: the response has the later epoch, which the sender acts on.
         let is_report = matches!(message.question, Question::Report(_));
         if !is_report && self.later_epoch(cell, message.epoch).await?.is_some() {
             return Err(replaced(cell));
@@ -116,7 +116,7 @@ impl Cluster {
         })
     }
 
-    /// Looks in the catalogue, and at the home also in the registry.
+    /// Looks up a request's stored answer in the catalogue, and at the home cell also in the registry.
     pub(crate) async fn answer_row(
         &self,
         request: RequestId,

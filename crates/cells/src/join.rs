@@ -1,9 +1,9 @@
-//! How a new cell joins a cluster. Its first leader asks the home before it writes its catalogue, and asks until it is
-//! answered. The home goes through these steps, and skips those that an earlier try has done:
+//! How a new cell joins a cluster. Its first leader asks the home before it writes its catalogue, and retries until it gets a
+//! response. The home goes through these steps, and skips those that an earlier try has done:
 //!
 //! 1. It refuses node ids and URLs that are taken.
-//! 2. For the second cell of the cluster, it checks that its voters and replicas know cells, and commits the new tables.
-//!    Up to here no byte has changed.
+//! 2. For the second cell of the cluster, it checks that its voters and replicas support cells, and commits the new tables. Nothing
+//!    is written before this commit.
 //! 3. It copies its names into the registry, in batches. Meanwhile it works as a cluster of one cell.
 //! 4. It commits the new cell's number with its founder. From now on names need a claim.
 //! 5. It waits until the registry has the last names that were given without one, and answers.
@@ -26,9 +26,9 @@ use crate::failures::refused;
 use crate::waits::HOME_WAIT;
 
 pub(crate) const JOIN_PATH: &str = "/tidemark/v1/home/join";
-/// The time for one try. The home continues when it has passed.
+/// The timeout of one join request. The home cell continues its work after the timeout.
 const JOIN_WAIT: Duration = Duration::from_secs(10);
-/// The prefix of the home's settings that have the number of a cell. The rest is its founder.
+/// The key prefix of the home's settings that map a founder (the incarnation in a join request) to its cell id.
 const FOUNDER: &str = "founder/";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -83,7 +83,7 @@ impl Cluster {
         })
     }
 
-    /// Admits a cell, at the home. The work continues if the asker leaves, since step 3 may take longer than it waits.
+    /// Admits a cell, at the home. Continues if the sender disconnects, since filling the registry may outlast its timeout.
     pub(crate) async fn admit(
         self: Arc<Self>,
         term: Term,

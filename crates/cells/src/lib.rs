@@ -1,4 +1,4 @@
-//! What the cells of a cluster do together. This crate reaches the voter on which it runs through [`Voter`].
+//! Coordination between the cells of a cluster. This crate reaches the voter on which it runs through [`Voter`].
 
 mod background;
 mod check;

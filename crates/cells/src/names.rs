@@ -20,7 +20,7 @@ use crate::waits::HOME_WAIT;
 pub struct Names {
     /// The name, UUID and cell of each database, by name. Only the home has them.
     pub registry: Vec<(String, DatabaseId, CellId)>,
-    /// The number of databases of which the home has yet to hear.
+    /// The number of databases in the outbox, whose changes have not reached the home cell yet.
     pub untold: u64,
     /// The number of hidden and unfinished rows, without the registry.
     pub invisible: usize,
@@ -38,7 +38,7 @@ impl Cluster {
         if found != Whereabouts::Unknown || !self.uses_registry() {
             return Ok(found);
         }
-        // The registry comes before the record of a move: another database may have the name by now.
+        // Check the registry before the `moves` table: another database may have the name by now.
         if own == CellId::HOME {
             match self.registry().cell_of(name_or_id).await? {
                 None => return Ok(Whereabouts::Unknown),
@@ -66,7 +66,8 @@ impl Cluster {
         }
     }
 
-    /// Names the cell that may undelete a database. Only the home knows. It has those that were deleted before cells began.
+    /// Finds the cell that can undelete a database; works only at the home cell. Defaults to the home, which has the databases that
+    /// were deleted while it was the only cell.
     pub(crate) async fn last_whereabouts(
         &self,
         uuid: Option<DatabaseId>,
@@ -91,7 +92,7 @@ impl Cluster {
         registry::names_after(&*self.voter, self.uses_registry(), prefix, after).await
     }
 
-    /// Returns the next databases that match, in the order of their names. A page never ends between two of one name.
+    /// Returns the next page of matching databases, sorted by name. Databases with equal names stay on one page.
     pub fn matching<'a>(
         &'a self,
         pattern: &'a NamePattern,

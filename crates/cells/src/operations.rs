@@ -1,5 +1,5 @@
-//! The requests of `tidemark cells`. Any voter takes one. The home's leader carries it out, by sending [`Step`]s to the leaders
-//! of the cells. Only the list needs no home. Every request and every step is safe to repeat.
+//! The requests of `tidemark cells`. Any voter accepts them. The home cell's leader executes them by sending [`Step`]s to the cells'
+//! leaders. Only listing works without the home. Every request and step is idempotent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,18 +28,18 @@ use crate::waits::HOME_WAIT;
 
 /// The path to which an [`Operation`] is posted, with the cluster secret.
 pub const OPERATIONS_PATH: &str = "/tidemark/v1/cells";
-/// The time for a step that does work, at a cell that has just answered.
+/// The timeout of an ordinary step, at a cell that is known to be reachable.
 const STEP_WAIT: Duration = Duration::from_secs(60);
-/// The time for a step whose work grows with the number of databases.
+/// The timeout of a step whose work grows with the number of databases.
 const LONG_WAIT: Duration = Duration::from_secs(3600);
 
-/// What an operator asks for.
+/// A request of the `tidemark cells` command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Operation {
-    /// Gives a [`CellSummary`] of each cell.
+    /// Returns a [`CellSummary`] of each cell.
     List,
-    /// Gives a [`DrainProgress`](crate::DrainProgress).
+    /// Runs one round of a drain. Returns a [`DrainProgress`](crate::DrainProgress).
     Drain(Drain),
     /// Opens a cell again, and cancels the moves from it.
     Reopen {
@@ -49,13 +49,13 @@ pub enum Operation {
         cell: CellId,
         forget_history: bool,
     },
-    /// Removes a cell with all that it has. Gives the lines of a report.
+    /// Removes a lost cell together with its databases. Returns the lines of a report.
     RemoveLost {
         cell: CellId,
     },
-    /// Lets the recovered cell of the asked voter serve. Gives the lines of a report.
+    /// Rejoins the recovered cell of the voter that receives the request. Returns the lines of a report.
     Rejoin {
-        /// Voters of cells whose URLs on record are out of date.
+        /// A voter's URL for each cell whose recorded URLs are stale.
         peers: BTreeMap<CellId, String>,
     },
 }
@@ -67,9 +67,9 @@ pub struct CellSummary {
     pub entry: CellEntry,
     /// This is `None` if the cell did not answer, or was removed.
     pub databases: Option<usize>,
-    /// The unfinished moves from and to it.
+    /// The number of unfinished moves from and to the cell.
     pub moves: Option<usize>,
-    /// Why it does not serve.
+    /// Why the cell does not serve.
     pub problem: Option<String>,
 }
 
@@ -87,7 +87,7 @@ pub trait OwnDatabases: Send + Sync + 'static {
     /// Makes the history of a hidden copy durable, and returns the statements that record its deletion.
     async fn record_removal(&self, local: LocalId) -> Result<Vec<Statement>, Failure>;
 
-    /// Records, at the home, the replicas that a cell knows. Those that are away may have copies of its former databases.
+    /// Records a cell's replicas at the home cell. Offline replicas may still have copies of its former databases.
     async fn take_over_replicas(&self, cell: CellEntry) -> Result<(), Failure>;
 
     /// Returns the statements which record that the replicas of a lost cell are unknown.
@@ -181,12 +181,12 @@ impl Operations {
         Ok(join_all(lines).await)
     }
 
-    /// Also shows soon whether a cell answers.
+    /// Requests a cell's description. The timeout is short, so this also works as a reachability check.
     pub(crate) async fn describe(&self, cell: CellId) -> Result<Description, Failure> {
         self.ask_within(cell, Step::Describe, HOME_WAIT).await
     }
 
-    /// Gives a cell the home's settings now, ahead of its own poll.
+    /// Pushes the home cell's settings to a cell without waiting for its next poll.
     pub(crate) async fn send_settings(&self, cell: CellId) -> Result<(), Failure> {
         if cell == CellId::HOME {
             return Ok(());
@@ -195,7 +195,7 @@ impl Operations {
             .await
     }
 
-    /// Has a cell tell the home all its names. Returns some names that several databases have.
+    /// Makes a cell resend all its database names to the home cell. Returns some of the duplicate names.
     pub(crate) async fn hear_again(&self, cell: CellId) -> Result<Vec<String>, Failure> {
         self.ask_within(cell, Step::TellAgain, LONG_WAIT).await
     }
@@ -280,7 +280,7 @@ impl Operations {
         })
     }
 
-    /// If these settings come late, the next poll of the home corrects them.
+    /// Stores settings that the home cell pushed. If they are stale, the next poll of the home corrects them.
     async fn adopt(&self, term: Term, settings: &ClusterSettings) -> Result<(), Failure> {
         let (cluster, known) = (&self.cluster, self.cluster.cells()?);
         let cells = || settings.cells.iter().flat_map(|cells| cells.all.values());
@@ -290,7 +290,7 @@ impl Operations {
             .collect();
         cluster.write_catalogue(term, statements).await?;
         for cell in cells() {
-            // A request to a lost machine could take all of its time.
+            // Reset the cached leader if the voters changed: a request to a lost machine could use up its timeout.
             if known
                 .all
                 .get(&cell.id)

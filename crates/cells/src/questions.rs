@@ -1,4 +1,4 @@
-//! What the leader of a cell asks the home. [`crate::home`] answers.
+//! The requests that a cell's leader sends to the home cell. [`crate::home`] handles them.
 
 use serde::{Deserialize, Serialize};
 use tidemark_catalogue::answers::AnswerRow;
@@ -15,7 +15,7 @@ pub(crate) struct Message {
     pub(crate) cluster: ClusterId,
     /// The cell that asks.
     pub(crate) cell: CellId,
-    /// The epoch of its catalogue.
+    /// The epoch of the sender's catalogue.
     pub(crate) epoch: Epoch,
     pub(crate) question: Question,
 }
@@ -23,20 +23,20 @@ pub(crate) struct Message {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
-    /// Which row would keep this request from the name?
+    /// Looks up the registry row that would conflict with this request's claim of the name.
     Rival {
         name: String,
         request: Option<RequestId>,
     },
     Claim(Claim),
-    /// What was the first answer to this request?
+    /// Looks up the stored answer to this request id.
     FirstAnswer(RequestId),
     /// Can a deleted database of this name still be undeleted?
     WasDeleted(String),
     Tell {
         notices: Vec<Notice>,
         history_ms: u64,
-        /// The first answers that concern these databases.
+        /// The stored answers for the databases in `notices`.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         answers: Vec<AnswerRow>,
     },
@@ -44,7 +44,7 @@ pub(crate) enum Question {
     Report(Report),
 }
 
-/// What a cell says of itself.
+/// A cell's report of its voters and revoked tokens to the home cell.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) entry: CellEntry,

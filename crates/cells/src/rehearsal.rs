@@ -1,7 +1,7 @@
-//! Makes a recovered cell a cluster of its own, so that a recovery can be rehearsed beside the living one.
+//! Makes a recovered cell a cluster of its own, so that a recovery can be rehearsed beside the live cluster.
 //!
-//! The cell gets a new bookmark key, and with it a new cluster id. So the nodes of the living cluster refuse it, and it
-//! refuses them. If it was one of several cells, it becomes a home that knows no other.
+//! The cell gets a new bookmark key, and with it a new cluster id. So the nodes of the live cluster refuse it, and it refuses them.
+//! If it was one of several cells, it becomes a home cell without other cells.
 
 use tidemark_catalogue::changes::READ_WHOLE_AGAIN;
 use tidemark_catalogue::moves::recovery;

@@ -1,14 +1,15 @@
 //! Brings recovered cells back into their cluster.
 //!
-//! A recovered cell has forgotten its last seconds, so it may list databases that others own. Its one voter leads, but does not
-//! serve. The home's leader, which may be that voter, settles all such cells at once:
+//! A recovered cell has lost its last seconds of writes, so it may list databases that others own. Its one voter leads, but does not
+//! serve. The home's leader, which may be that voter, reconciles all such cells at once:
 //!
-//! 1. It reaches every cell, and gives all the new list of voters. A recovered home learns the cells that it forgot.
-//! 2. Each cell ends its undecided moves with the recovered ones. No database can enter or leave those afterwards.
-//!    The home then waits, so that old voters which nobody can reach, but which reach a cell, have heard of that and stopped.
-//! 3. For each database that a recovered cell has or had, every cell reports its stays, and [`decision`] finds the owner.
+//! 1. It reaches every cell, and sends each the new list of voters. A recovered home adds the cells that its list lacks.
+//! 2. Each cell ends its undecided moves with the recovered ones. No database can enter or leave those afterwards. The home then
+//!    waits, so that unreachable old voters that can still reach a cell notice the recovery and stop.
+//! 3. For each database that a recovered cell has or had, every cell reports its *stays* (the periods that the database spent there),
+//!    and [`decision`] finds the owner.
 //! 4. The home stores the lines of the report, and the cells make the changes.
-//! 5. The cells tell the home their names again. If two databases now have one name, one is renamed.
+//! 5. The cells resend their database names to the home. If two databases now have one name, one is renamed.
 //! 6. The recovered cells begin to serve.
 //!
 //! | event | what follows |
@@ -17,7 +18,7 @@
 //! | step 2 comes late | it acts once for each recovery, so it cannot end a newer move |
 //! | a change comes late or twice | it names a local id or an attempt, and the state that it expects |
 //! | step 6 of an earlier try comes late | stays count only if the recovered cells still wait after they were read |
-//! | living cells move a database meanwhile | its first stay after the recovered cell is on record, and that is enough |
+//! | live cells move a database meanwhile | its first stay after the recovered cell is on record, and that is enough |
 
 mod changes;
 mod decision;
@@ -41,9 +42,9 @@ use crate::operations::Operations;
 use crate::steps::{Action, Change, Description, Rejoin, Step};
 use crate::waits::{HOME_WAIT, NEWS_WAIT};
 
-/// Stands for the epoch of such a cell.
+/// The placeholder epoch of a cell that was removed as lost.
 pub(crate) const NEVER: Epoch = Epoch(u32::MAX);
-/// The databases that are decided at a time.
+/// The number of databases whose owners are decided in one batch.
 const BATCH: usize = 1000;
 
 /// The recovered and the lost cells, with their new epochs.
@@ -62,7 +63,8 @@ impl Cluster {
         self.rejoining.borrow().is_some()
     }
 
-    /// A cell that may be replaced does not count, so that other nodes try its successor.
+    /// Returns the term in which this node serves. `None` until the replacement check has passed, so that other nodes try the cell's
+    /// successor.
     pub(crate) fn serving(&self) -> Option<Term> {
         let term = *self.voter.term().borrow();
         term.filter(|_| self.check.has_passed(term))
@@ -97,7 +99,7 @@ impl Operations {
         Ok(Rejoin { cell, epoch, peers })
     }
 
-    /// Runs all steps at the home, and returns the report. For a cell that has rejoined, it is the same as before.
+    /// Runs a whole rejoin at the home cell, and returns the report. Repeating a finished rejoin returns the same report.
     pub(crate) async fn rejoin(
         &self,
         term: Term,
@@ -121,7 +123,7 @@ impl Operations {
         self.cluster.registry().report_of(term, cell, epoch).await
     }
 
-    /// Steps 2 to 6.
+    /// Fences the recovered cells, decides each database's owner and lets the cells serve (rejoin steps 2 to 6).
     pub(crate) async fn reconcile(
         &self,
         term: Term,
@@ -161,10 +163,10 @@ impl Operations {
             let mut stays = read_stays().await?;
             let mut vanished = decision::vanished(&stays);
             if !vanished.is_empty() {
-                // A target may have answered just before a move ended, and its source just after.
+                // Read again: a move's target may have answered just before the move ended, and its source just after.
                 stays = read_stays().await?;
                 vanished = &vanished & &decision::vanished(&stays);
-                // Their sources may be able to undelete these databases now.
+                // The source cells may now be able to undelete the vanished databases, so they must resend their names.
                 let sources = stays
                     .iter()
                     .filter(|it| it.to.is_some_and(|to| vanished.contains(&to.local)));
@@ -201,14 +203,14 @@ impl Operations {
                 .await?;
         }
         for (cell, epoch) in waiting {
-            // A recovered home has learnt of revoked tokens since step 1.
+            // Resend the settings: a recovered home cell has received revoked tokens since they were first sent.
             self.send_settings(cell).await?;
             let () = self.ask(cell, Step::Serve(epoch)).await?;
         }
         Ok(())
     }
 
-    /// Step 4 for some databases.
+    /// Decides the owners of a batch of databases, and has the cells apply the changes (rejoin step 4).
     async fn settle(
         &self,
         term: Term,
@@ -236,7 +238,7 @@ impl Operations {
                 registry.remove(term, uuid).await?;
             }
             for (stay, mut action) in decision.actions {
-                // In a living cell, it would at once get the requests for another database of its name.
+                // Rename the database if its name is taken. In a live cell it would at once get the other database's requests.
                 if let Action::TakeBack { name, .. } = &mut action
                     && registry
                         .holders(name)
@@ -254,7 +256,7 @@ impl Operations {
         Ok(())
     }
 
-    /// A name stays with the database of a living cell, and otherwise with the youngest.
+    /// Renames databases that share a name. A database in a live cell keeps the name, or else the newest does.
     async fn rename_duplicates(&self, term: Term, recovered: &Recovered) -> Result<(), Failure> {
         let mut names = self.cluster.registry().duplicates().await?;
         while let Some(first) = names.first().cloned() {
@@ -293,7 +295,7 @@ impl Operations {
         name: &str,
         uuid: DatabaseId,
     ) -> Result<String, Failure> {
-        // It begins with the old name, so that tokens for a prefix still match.
+        // The new name begins with the old one, so that tokens for a prefix still match.
         let new = format!("{name:.100}-recovered-{:08x}", uuid.tag());
         let line =
             format!("{name}: another database has this name now, so {uuid} is named '{new}'");
@@ -302,7 +304,7 @@ impl Operations {
         Ok(new)
     }
 
-    /// Step 6, at a recovered cell.
+    /// Lets this recovered cell begin to serve (rejoin step 6).
     pub(crate) async fn begin_to_serve(&self, epoch: Epoch) -> Result<(), Failure> {
         let cluster = &self.cluster;
         if cluster.position()?.epoch != epoch {

@@ -1,7 +1,7 @@
-//! Takes a cell out of the cluster for good.
+//! Removes a cell from the cluster permanently.
 //!
-//! The cell is draining and knows it, so it gets no name and accepts no move. A move that it accepted earlier has a row at its
-//! source. So the other cells are asked for unfinished moves first, and then the cell itself for all that it has.
+//! The cell has recorded that it is draining, so it creates no database and accepts no move. A move that it accepted earlier has a
+//! row at its source. So the other cells are checked for unfinished moves first, and then the cell itself.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::rejoin::NEVER;
 use crate::steps::Step;
 use crate::waits::HOME_WAIT;
 
-/// The databases that a refusal names.
+/// The most database names that an error message lists.
 const NAMES_MAX: usize = 10;
 
 impl Operations {
@@ -69,7 +69,7 @@ impl Operations {
             .await
     }
 
-    /// Removes a cell of which nothing is left, at the home. The others treat it like one that was recovered empty.
+    /// Removes a lost cell; runs at the home cell. The other cells treat it as if it had been recovered empty.
     pub(crate) async fn remove_lost(
         &self,
         term: Term,
@@ -104,7 +104,7 @@ impl Operations {
         }
     }
 
-    /// Returns what this cell has that keeps `cell` in the cluster.
+    /// Returns the reasons, as seen from this cell, why `cell` cannot be removed.
     pub(crate) async fn obstacles(
         &self,
         term: Term,

@@ -1,11 +1,11 @@
 //! Stops a cell that was removed, was recovered on other nodes, or runs on old copies of its disks.
 //!
-//! 1. Every voter asks the other cells what they know of its cell ([`rounds`], [`inquiries`]).
+//! 1. Every voter requests the other cells' records about its cell ([`rounds`], [`inquiries`]).
 //! 2. The leader compares the answers with its catalogue. It answers clients only after that ([`crate::ReplacementCheck`]).
 //! 3. If they show that the cell was replaced, the leader commits that. Each voter reads it, and never serves again.
 //!
-//! Followers ask too, so a new leader has the answers already, and an election waits for no other cell. A voter that reaches
-//! no other cell asks the voters of its own what they have heard.
+//! Followers ask too, so a new leader has the answers already, and an election waits for no other cell. A voter that reaches no other
+//! cell asks the voters of its own cell for the answers that they received.
 
 mod inquiries;
 mod older_voters;
@@ -22,18 +22,18 @@ use crate::evidence::Answers;
 use crate::failures::{not_serving, outdated, removed, replaced};
 use crate::waits::{HOME_WAIT, repeat};
 
-/// The prefix of the setting that says how this cell found that its disks are old. The rest is the epoch in which it did.
+/// The key prefix of the setting that stores why this cell's data was found to be stale. The epoch follows the prefix.
 const OUTDATED: &str = "outdated/";
-/// The prefix of the settings that have a state of another cell's catalogue, from the end of the last move to it.
+/// The key prefix of the settings that store another cell's catalogue position at the end of the last move to it.
 const SEEN: &str = "seen/";
 
-/// Returns the statement that records a state of another cell's catalogue. A disk of that cell which lacks it is old.
+/// Returns the statement that records another cell's catalogue position. A disk of that cell that is behind it is stale.
 pub fn note_seen(cell: CellId, catalogue: Position) -> Statement {
     set_setting(SEEN, cell, serde_json::json!(catalogue))
 }
 
 impl Cluster {
-    /// Returns the newest state of another cell's catalogue that this process has heard of, or that is on record.
+    /// Returns the newest catalogue position of another cell that this process has seen, or that is stored.
     async fn newest_seen(&self, cell: CellId) -> Result<Option<Position>, Failure> {
         let recorded = settings::read::<Position>(&*self.voter, format!("{SEEN}{cell}")).await?;
         let mut all = Vec::from_iter(recorded);
@@ -41,7 +41,7 @@ impl Cluster {
         Ok(all.into_iter().max_by_key(|it| (it.epoch, it.seq)))
     }
 
-    /// Fails if this voter knows that its cell must not serve.
+    /// Fails if this voter has found that its cell is removed, replaced or stale.
     pub fn check_in_cluster(&self) -> Result<(), Failure> {
         self.check.failure().map_or(Ok(()), Err)
     }
@@ -67,7 +67,7 @@ impl Cluster {
         })
     }
 
-    /// Reads that from the newest catalogue, and then waits for its next change.
+    /// Checks the newest catalogue for whether this cell must stop serving, and then waits for its next change.
     pub(crate) async fn watch_replaced(&self) -> Result<(), Failure> {
         let mut changes = self.voter.catalogue_position();
         if changes.borrow().is_some() {
@@ -76,7 +76,7 @@ impl Cluster {
         changes.changed().await.map_err(|_| not_serving())
     }
 
-    /// Runs steps 1 and 2 for ever. They begin anew after each pause of the process.
+    /// Keeps querying the other cells and comparing their evidence. Restarts after each pause of the process.
     pub(crate) async fn keep_checking(&self) {
         loop {
             self.check.begin();
@@ -90,7 +90,7 @@ impl Cluster {
         }
     }
 
-    /// Runs step 2, and then waits for another answer or another term.
+    /// Compares the other cells' evidence with the catalogue, and then waits for new evidence or a new term.
     async fn compare(&self) -> Result<(), Failure> {
         let (mut changes, mut terms) = (self.heard.subscribe(), self.voter.term());
         let (answers, term) = (changes.borrow().clone(), *terms.borrow());
@@ -99,7 +99,7 @@ impl Cluster {
             && record.is_none()
             && self.why_outdated(&answers).await?.is_some()
         {
-            // Only the newest catalogue counts. That of a deposed leader is old too, and the one in memory may lag.
+            // Check again with the newest catalogue: a deposed leader's is stale too, and the one in memory may lag.
             self.confirm(term, Deadline::after(HOME_WAIT)).await?;
             self.await_writes(term).await?;
             let reason = self.why_outdated(&answers).await?;
@@ -121,13 +121,13 @@ impl Cluster {
         changed.map_err(|_| not_serving())
     }
 
-    /// Returns the statements that stop this cell, if another one knows that it was removed or recovered.
+    /// Returns the statements that stop this cell, if another cell reports it as removed or recovered elsewhere.
     async fn given_up(&self, answers: &Answers) -> Result<Option<Vec<Statement>>, Failure> {
         let (own, epoch) = (self.own(), self.position()?.epoch);
         for evidence in answers.all() {
             let successor = evidence.epoch.filter(|known| *known > epoch);
             if (evidence.is_removed || successor.is_some()) && self.is_current(evidence).await? {
-                // The removal of a lost cell also counts as its last epoch.
+                // Removing a lost cell also sets a later epoch, so the removal takes precedence.
                 return Ok(Some(match successor.filter(|_| !evidence.is_removed) {
                     Some(successor) => vec![self.note_successor(successor)],
                     None => vec![set_cell(&CellEntry {
@@ -140,7 +140,7 @@ impl Cluster {
         Ok(None)
     }
 
-    /// Says what shows that this voter's catalogue lacks something that its cell has committed.
+    /// Describes the evidence, if any, that this voter's catalogue lacks something that its cell has committed.
     async fn why_outdated(&self, answers: &Answers) -> Result<Option<String>, Failure> {
         for evidence in answers.all() {
             let reason = evidence.missing_from(&*self.catalogue()?, self.position()?);
@@ -156,7 +156,7 @@ impl Cluster {
         settings::set_value(format!("{REPORTED}{}", self.own()), epoch.0.into())
     }
 
-    /// Returns the statements that record that this cell runs on old disks. They count until it is recovered.
+    /// Returns the statements that mark this cell's disks as stale. The mark holds until the cell is recovered.
     fn note_outdated(&self, reason: &str) -> Result<Vec<Statement>, Failure> {
         let epoch = self.position()?.epoch;
         Ok(vec![
@@ -165,7 +165,7 @@ impl Cluster {
         ])
     }
 
-    /// Stops a home that is asked by `cell`, although its catalogue is from before any cell joined.
+    /// Stops a stale home cell: it got a request from `cell`, but its catalogue is from before any cell joined.
     async fn stop_before_cells(&self, term: Term, cell: CellId) -> Result<(), Failure> {
         self.confirm(term, Deadline::after(HOME_WAIT)).await?;
         self.await_writes(term).await?;

@@ -27,9 +27,9 @@ use crate::join::JOIN_PATH;
 use crate::questions::HOME_PATH;
 
 const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// The time for a request to arrive whole.
+/// The timeout for reading a request's body.
 const REQUEST_WAIT: Duration = Duration::from_secs(10);
-/// The time to confirm the term. After it the asker tries another voter.
+/// The timeout for confirming leadership. The sender then tries another voter.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 
 type Shared = State<(Arc<Cluster>, Arc<dyn Node>)>;
@@ -59,7 +59,7 @@ impl Cluster {
             .with_state((Arc::clone(self), node))
     }
 
-    /// Answers a question in JSON, if it has the cluster secret and this node leads the cell that it is meant for.
+    /// Handles a JSON request, if it has the cluster secret and this node leads the cell that it is addressed to.
     pub(crate) async fn serve<Q, A, F>(
         &self,
         term_of: fn(&Self) -> Option<Term>,
@@ -81,7 +81,7 @@ impl Cluster {
         }
     }
 
-    /// Reads a question in JSON, if it has the cluster secret.
+    /// Checks a request's cluster secret, and parses its JSON body.
     pub(crate) async fn question<Q: DeserializeOwned>(
         &self,
         request: Request,
@@ -147,7 +147,7 @@ fn meant_for(headers: &HeaderMap) -> Option<CellId> {
     headers.get(headers::CELL)?.to_str().ok()?.parse().ok()
 }
 
-/// Any cell answers, because a new replica learns from the answer which cell its upstream belongs to.
+/// Serves the cluster settings. Any cell does, because a new replica uses them to find its upstream's cell.
 async fn settings(
     State((cluster, _)): Shared,
     Query(asked): Query<Parameters>,

@@ -1,10 +1,10 @@
 //! The cluster settings: the list of cells and the revoked tokens.
 //!
-//! The home's catalogue has the original. Each other cell's leader polls the home, one question at a time, and copies what
-//! differs into its own catalogue. Its voters and replicas get it from there.
+//! The home's catalogue has the original. Each other cell's leader polls the home, one request at a time, and copies what differs
+//! into its own catalogue. Its voters and replicas get it from there.
 //!
-//! A leader reports its voters whenever the list has other ones. So a late report is corrected by the next. A copy never
-//! drops a cell or a revocation that still counts: a restored home gets them back with the reports.
+//! A leader reports its voters whenever they differ from the list. So a late report is corrected by the next. A copy never drops a
+//! cell or an unexpired revocation: a restored home gets them back with the reports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,11 +27,11 @@ use crate::failures::{refused, replaced, unavailable};
 use crate::questions::{Question, Report, Reported};
 use crate::waits::HOME_WAIT;
 
-/// How long a long poll waits for another version.
+/// How long a long poll waits for a new version of the settings.
 const POLL_WAIT: Duration = Duration::from_secs(5);
-/// The time between two comparisons of this cell's members with the list.
+/// How often this cell's members are compared with its entry in the list of cells.
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
-/// The time between two reports to a home that does not record all of them.
+/// The time between reports to an older home cell, which does not store all their fields.
 const REPORT_AGAIN: Duration = Duration::from_secs(60);
 
 impl Cluster {
@@ -69,7 +69,7 @@ impl Cluster {
         }
     }
 
-    /// Copies the home's settings until a question fails. That counts as a failure only if it was the first.
+    /// Polls and copies the home cell's settings until a request fails. Returns an error only if the first one fails.
     pub(crate) async fn follow_home(&self, term: Term) -> Result<(), Failure> {
         if self.own() == CellId::HOME {
             return std::future::pending().await;
@@ -132,13 +132,13 @@ impl Cluster {
             .is_none_or(|at| at > self.clock.expiry_ms() / 1000)
     }
 
-    /// Reports this cell's voters if the list has others, and then pauses.
+    /// Reports this cell's voters to the home cell if they differ from the list of cells, and then sleeps.
     pub(crate) async fn keep_reported(&self, term: Term) -> Result<(), Failure> {
         let entry = self.own_entry()?;
         let listed = self.cells()?.all.get(&entry.id).cloned();
         if listed.as_ref() != Some(&entry) {
             self.report(term).await?;
-            // A home before 0.3.0 drops `backup`, so the same report would follow at once.
+            // A home cell before 0.3.0 drops `backup`. Wait longer, or the same report would be resent at once.
             if listed
                 == Some(CellEntry {
                     backup: None,
@@ -155,7 +155,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tells the home this cell's voters, and the revoked tokens that it knows.
+    /// Sends this cell's voters and revoked tokens to the home cell.
     pub(crate) async fn report(&self, term: Term) -> Result<(), Failure> {
         let report = Question::Report(Report {
             entry: self.own_entry()?,
@@ -246,7 +246,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes the right to change the list of cells. The list in memory is then the newest.
+    /// Locks the list of cells for a change, and waits until the list in memory is current.
     pub(crate) async fn lock_cells(
         &self,
         term: Term,
@@ -254,7 +254,7 @@ impl Cluster {
         let busy = "the home is busy with a cell that joins";
         let guard = timeout(HOME_WAIT, self.changing.lock()).await;
         let guard = guard.map_err(|_| unavailable(busy))?;
-        // An earlier holder may have left while its write was in flight.
+        // An earlier holder of the lock may have been cancelled while its write was in flight.
         self.await_writes(term).await?;
         Ok(guard)
     }

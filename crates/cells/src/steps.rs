@@ -1,4 +1,4 @@
-//! What one leader asks of another to carry out an operation. [`crate::operations`] takes the steps.
+//! The requests between cells' leaders that carry out an operation. [`crate::operations`] handles them.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use tidemark_protocol::{DatabaseId, Epoch, Region};
 
 pub(crate) const STEP_PATH: &str = "/tidemark/v1/cells/step";
 
-/// What one leader asks of another. The first five go to the home, and most others come from it.
+/// A request from one cell's leader to another's. The first five go to the home cell, and most others come from it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Step {
@@ -51,18 +51,18 @@ impl Description {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Drain {
     pub cell: CellId,
-    /// Without it a database goes where a new one would: to the region of its hint, of this cell, or of the lowest cell.
+    /// The target region. The default is as for a new database: that of its hint, of this cell, or of the lowest cell.
     pub to: Option<Region>,
     /// [`DrainProgress::after`](crate::DrainProgress::after) of the round before. The first round has none, and closes the cell.
     pub after: Option<u64>,
 }
 
-/// What a recovered cell asks of the home.
+/// A recovered cell's request to the home cell to rejoin the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Rejoin {
     pub(crate) cell: CellId,
     pub(crate) epoch: Epoch,
-    /// The cell itself is among them.
+    /// Voter URLs that override those on record. Includes one for the recovered cell.
     pub(crate) peers: BTreeMap<CellId, String>,
 }
 
@@ -77,11 +77,11 @@ pub(crate) enum Change {
     },
 }
 
-/// What a cell does about one stay.
+/// What a rejoin makes a cell do with its copy or record of one database.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Action {
-    /// Counts more moves than any lost stay had, so that no record of those can win later.
+    /// Raises the move count above that of every lost move, so that no stale record can win later.
     Raise {
         moves: u32,
     },
@@ -89,7 +89,7 @@ pub(crate) enum Action {
         moves: u32,
         name: String,
     },
-    /// The stay now ends with a deletion.
+    /// Undoes a move whose target was lost. The database then counts as deleted in the source cell.
     UndoMove,
     /// Deletes the copy as one that was given away. Its history stays.
     GiveUp(Neighbour),

@@ -14,18 +14,18 @@ use crate::failures::{not_serving, unavailable};
 use crate::questions::Question;
 use crate::waits::HOME_WAIT;
 
-/// How long a committed change waits until the home has heard of it.
+/// How long a request waits for its committed change to reach the home cell.
 const TOLD_WAIT: Duration = Duration::from_secs(3);
-/// The time for a sweep, which reads the whole registry.
+/// The timeout of a sweep, which reads the whole registry.
 const SWEEP_WAIT: Duration = Duration::from_secs(30);
 
 impl Cluster {
-    /// Whether the leader's last try to tell the home has failed.
+    /// Whether the leader's last attempt to send the outbox to the home cell failed.
     pub fn home_is_away(&self) -> bool {
         self.progress.borrow().failure.is_some()
     }
 
-    /// Waits until the home has heard of all changes so far, unless it is away. It then hears of them later.
+    /// Waits briefly until the outbox is delivered to the home cell. If the home is unreachable, delivery happens later.
     pub fn let_home_hear(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if self.uses_registry()
@@ -37,7 +37,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until the home has heard of all changes so far.
+    /// Waits until the home cell has acknowledged all changes so far. Fails at the deadline.
     pub async fn wait_told(&self, deadline: Deadline) -> Result<(), Failure> {
         let (change, mut progress) = (Some(self.change()?), self.progress.subscribe());
         let told = progress.wait_for(|progress| progress.told >= change);
@@ -48,7 +48,7 @@ impl Cluster {
         Err(self.progress.borrow().failure.clone().unwrap_or_else(late))
     }
 
-    /// Tells the home one batch. If that was all, waits for the next change.
+    /// Sends one batch of the outbox to the home cell. If that empties the outbox, waits for the next change.
     pub(crate) async fn keep_told(&self, term: Term) -> Result<(), Failure> {
         let change = self.change()?;
         let told = self.tell_batch(term).await;
@@ -65,7 +65,7 @@ impl Cluster {
         self.wait_for_change(change + u64::from(is_all)).await
     }
 
-    /// Returns how many rows it told, and the number of the last.
+    /// Sends the oldest rows of the outbox. Returns their count, and the number of the last row.
     async fn tell_batch(&self, term: Term) -> Result<(usize, u64), Failure> {
         let rows = untold::next_batch(&*self.voter).await?;
         let (numbers, notices): (Vec<u64>, Vec<Notice>) = rows.into_iter().unzip();
@@ -79,7 +79,7 @@ impl Cluster {
 
     async fn tell(&self, term: Term, mut notices: Vec<Notice>) -> Result<(), Failure> {
         if !self.uses_registry() {
-            // The leader that began the registry may have died before it made the tables.
+            // The leader that added the registry may have crashed before it created the tables.
             self.registry().create(term).await?;
         }
         for notice in &mut notices {
@@ -107,7 +107,7 @@ impl Cluster {
         let entries = notices.iter().map(|it| &it.entry);
         let databases: Vec<_> = entries.map(|it| (it.name.as_str(), it.uuid)).collect();
         let mut rows = answers::of_databases(&*self.voter, &databases, 0).await?;
-        // The notices go last, because a deletion frees its name only when the home has all answers.
+        // Send the notices last: a deletion must not free its name before the home cell has all stored answers.
         while let Some((last, _)) = rows.last() {
             let more = answers::of_databases(&*self.voter, &databases, *last).await?;
             if more.is_empty() {
@@ -126,7 +126,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tells the home of every visible database, in batches. Changes in the meantime go through `untold`.
+    /// Sends every visible database to the home cell, in batches. Concurrent changes go through the outbox.
     pub(crate) async fn tell_all(&self, term: Term) -> Result<(), Failure> {
         let mut after = LocalId::CATALOGUE;
         loop {

@@ -1,4 +1,4 @@
-//! What the work between cells needs from the voter on which it runs.
+//! This crate's interface to the voter on which it runs.
 
 use async_trait::async_trait;
 use tidemark_catalogue::Tables;
@@ -15,7 +15,7 @@ pub trait Voter: Tables {
     /// Returns the leader with its base URL, if that is another node.
     fn other_leader(&self) -> Option<(NodeId, String)>;
 
-    /// Confirms that `term` still lasts, by the lease or by a majority.
+    /// Confirms that this node still leads in `term`, by the lease or by a majority.
     async fn confirm(&self, term: Term, deadline: Deadline) -> bool;
 
     /// Watches the position at which the catalogue in memory was read. It changes after the catalogue does.

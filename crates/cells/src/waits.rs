@@ -1,4 +1,4 @@
-//! How long the work between cells waits, and how it tries again.
+//! Timeouts and retries for requests between cells.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// How long a round waits for a cell that is silent or elects a leader. It does not wait for one that refuses connections.
+/// The evidence timeout for a cell that is unresponsive or in an election. A refused connection fails at once.
 pub(crate) const ROUND_WAIT: Duration = Duration::from_secs(3);
 
-/// A running voter hears within this time what another cell knows: the rest of a round, the pause, and a slow answer.
+/// The longest time until a running voter gets another cell's new evidence: a polling round, the pause, a slow response.
 pub(crate) const NEWS_WAIT: Duration = ROUND_WAIT.saturating_add(PAUSE_MAX.saturating_mul(4));
 
-/// Runs `step` for ever. It pauses after a failure, and logs the first of each series.
+/// Runs `step` in an endless loop. Backs off after a failure, and logs the first of consecutive failures.
 pub(crate) async fn repeat<F: Future<Output = Result<(), Failure>>>(
     work: &str,
     step: impl Fn() -> F,

@@ -1,4 +1,4 @@
-//! The bytes of votes, log ids, payloads and memberships, in the log's records and in the voters' messages.
+//! The encoding of votes, log ids, payloads and memberships, in the log's records and in the voters' messages.
 //!
 //! The codec is our own, because no derived format is stable across the versions of a library. The byte tables are in
 //! `docs/internals/formats/log.md`. An entry's log id is stored beside its payload, so the payload omits it.
@@ -21,7 +21,7 @@ use crate::types::{CellPayload, CellVote, CommittedLeaderId, LogId, Membership};
 
 /// Version of everything in this file. Written once per log, in [`LogIdentity`].
 const VERSION: u16 = 1;
-/// The version of a log that may have deltas. Version 2, a reused segment, has the identity of version 1.
+/// The version of a log that may have deltas. Version 2 marks a reused segment, whose `LogIdentity` still has version 1.
 const VERSION_DELTAS: u16 = 3;
 const IDENTITY_MAGIC: [u8; 4] = *b"TMLG";
 
@@ -30,9 +30,9 @@ const KIND_MEMBERSHIP: u8 = 1;
 
 /// Largest payload that is written or accepted, in bytes. Entries are far smaller, since large commands go in chunks.
 pub(crate) const PAYLOAD_BYTES_MAX: u32 = 64 << 20;
-/// Largest cell with learners and both halves of a membership change, in nodes.
+/// The most nodes in a membership, including learners and both halves of a joint configuration.
 const MEMBERS_MAX: usize = 64;
-/// Voter sets of a membership: one, or two while it changes.
+/// The most voter sets accepted in a membership. It normally has one, or two while it changes.
 const CONFIGS_MAX: usize = 4;
 pub(crate) const ADDRESS_BYTES_MAX: usize = 1024;
 
@@ -83,7 +83,7 @@ impl StoredPayload {
         matches!(self.0, EntryPayload::Membership(_))
     }
 
-    /// Returns roughly how many bytes it keeps in memory.
+    /// Returns the payload's approximate size in memory, in bytes.
     pub(crate) fn cached_bytes(&self) -> u64 {
         /// Headers and tree nodes around a payload.
         const OVERHEAD: u64 = 256;

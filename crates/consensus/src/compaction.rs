@@ -1,4 +1,4 @@
-//! Log compaction: the machine persists what it has applied, and then the log is purged.
+//! Log compaction: the state machine persists what it has applied, and then the log is purged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::{Consensus, LogIndex, WaitError};
 
 /// Pause before a persist is requested again. openraft ignores the request while an earlier persist runs.
 const PERSIST_AGAIN: Duration = Duration::from_millis(100);
-/// Before an erasure, a leader waits this long for the voters that lack entries. They need a manifest afterwards.
+/// How long a leader waits for lagging voters before it erases the log. Afterwards they need a Raft snapshot.
 const FOLLOWERS_WAIT: Duration = Duration::from_secs(5);
-/// The time that the flush after a purge may take.
+/// The timeout for the flush that follows a purge.
 const FLUSH_WAIT: Duration = Duration::from_secs(10);
 
 /// Which durable entries a purge leaves in the log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keep {
     ForOthers,
-    /// Only those after this index.
+    /// Only the entries after this index.
     After(u64),
 }
 
@@ -30,21 +30,21 @@ impl Consensus {
     /// Makes everything applied so far durable without the log, then purges the log. Returns the last durable entry.
     /// Disk space is freed by whole segments.
     ///
-    /// A cell of one keeps no entries. A larger one keeps
-    /// [`log_entries_kept`](crate::ConsensusConfig::log_entries_kept), and its leader also keeps what some voter lacks.
-    /// But it never keeps more than [`log_bytes_kept`](crate::ConsensusConfig::log_bytes_kept) for others, nor more than a
-    /// quarter of the free space: a dead voter must not fill the disks of the living.
+    /// A cell with one voter keeps no entries. A larger one keeps [`log_entries_kept`](crate::ConsensusConfig::log_entries_kept), and
+    /// its leader also keeps what some voter lacks. But it never keeps more than
+    /// [`log_bytes_kept`](crate::ConsensusConfig::log_bytes_kept) for others, nor more than a quarter of the free space: a dead voter
+    /// must not fill the other voters' disks.
     pub async fn snapshot(&self, within: Duration) -> Result<Option<LogIndex>, WaitError> {
         self.compact(Keep::ForOthers, within).await
     }
 
-    /// Like [`Consensus::snapshot`], but keeps no entries for other voters. So this node never again sends one that it
-    /// has applied by now.
+    /// Like [`Consensus::snapshot`], but keeps no entries for other voters. So this node never again sends an entry that it has
+    /// already applied.
     pub async fn purge_applied(&self, within: Duration) -> Result<(), WaitError> {
         self.compact(Keep::After(u64::MAX), within).await.map(drop)
     }
 
-    /// Removes every entry that the log has now from its files, also from those that are kept for reuse.
+    /// Erases all current entries from the log's files, including the segments that are kept for reuse.
     pub async fn erase_log(&self, within: Duration) -> Result<(), WaitError> {
         let inner = &*self.inner;
         let late = |waited| WaitError::Deadline {
@@ -61,7 +61,7 @@ impl Consensus {
                     .flat_map(BTreeMap::values)
                     .all(has_last)
             };
-            // A voter that is away must not keep the entries here.
+            // Ignore a timeout: an unreachable voter must not block the erasure.
             let _ = timeout(FOLLOWERS_WAIT, inner.wait_for(is_sent)).await;
             let applied = timeout(
                 within,
@@ -80,7 +80,7 @@ impl Consensus {
         let inner = &*self.inner;
         let take = async {
             let _one_at_a_time = inner.snapshot.lock().await;
-            // An earlier persist may have ended after its caller's deadline, and this one may too.
+            // Purge first as well: an earlier persist may have finished after its caller timed out, and this one may too.
             inner.begin_purge(keep).await?;
             inner.persist().await?;
             inner.purge(keep).await?;
@@ -98,7 +98,7 @@ impl Consensus {
 }
 
 impl Inner {
-    /// Has openraft build a snapshot: the machine persists, and the file `applied` records it.
+    /// Has openraft build a snapshot: the state machine persists, and the file `applied` records it.
     async fn persist(&self) -> Result<(), WaitError> {
         let index = |log_id: Option<LogId>| log_id.map(|log_id| LogIndex(log_id.index));
         let committed = self.in_state(|state| state.local_committed().copied());
@@ -132,7 +132,7 @@ impl Inner {
             .await
     }
 
-    /// Returns the last entry that will be purged.
+    /// Starts a purge, and returns the index of the last entry that it will remove.
     async fn begin_purge(&self, keep: Keep) -> Result<Option<u64>, WaitError> {
         let Some(upto) = self.purgeable(keep, &self.metrics()) else {
             return Ok(None);

@@ -16,7 +16,7 @@ const LOG_CACHE_ENTRIES: u64 = 16 << 10;
 pub const LOG_SEGMENT_BYTES: u64 = 64 << 20;
 pub const LOG_ENTRIES_KEPT: u64 = 16 << 10;
 pub const LOG_BYTES_KEPT: u64 = 1 << 30;
-// A millisecond of work for a thread that has requests to answer as well.
+// An entry of this size takes about a millisecond on a thread that also serves requests.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 // A command of this size delays others only briefly, even on a slow disk.
 const INTERLEAVE_FROM: usize = 16 << 20;
@@ -25,9 +25,9 @@ const HEARTBEAT: Duration = Duration::from_millis(100);
 // So a successor acknowledges writes within 2 s.
 const ELECTION_MIN: Duration = Duration::from_millis(300);
 const ELECTION_MAX: Duration = Duration::from_millis(600);
-/// Entries per replication message, before its bound in bytes.
+/// The most entries in one replication message. A byte limit applies too.
 const PAYLOAD_ENTRIES_MAX: u64 = 1024;
-/// Requests waiting for the core task. Proposals can never fill it, see [`ConsensusConfig::validate`].
+/// The capacity of openraft's request queue. Proposals can never fill it, see [`ConsensusConfig::validate`].
 const API_QUEUE: u64 = 65_536;
 
 /// The settings of consensus on one node.
@@ -36,18 +36,18 @@ pub struct ConsensusConfig {
     pub node: NodeId,
     /// The node's directory, which holds `log/` and `applied`.
     pub directory: DiskPath,
-    /// The incarnation of that directory. If the log's membership has this node, it must have this incarnation.
+    /// The incarnation of `directory`. If the log's membership has this node, it must have this incarnation.
     pub incarnation: Incarnation,
-    /// The node's budget, which bounds the proposals without an outcome and the bytes of the log's cache.
+    /// The node's budget, which limits the proposals in flight and the bytes of the log's cache.
     pub budget: Arc<Budget>,
-    /// Durable payloads kept in memory, in number. Default 16,384.
+    /// The most flushed entries whose payloads are cached in memory. Default 16,384.
     pub log_cache_entries: u64,
     /// Size of a log segment, the unit in which the log is purged. Default 64 MiB, at least 1 MiB.
     pub log_segment_bytes: u64,
-    /// Durable entries that a cell of several voters keeps in the log for a voter that was away. Default 16,384.
+    /// Durable entries that a cell of several voters keeps in the log for a voter that was offline. Default 16,384.
     pub log_entries_kept: u64,
-    /// Bytes of log kept for a voter that is behind, with pages counted whole. A voter that lacks more is sent a
-    /// snapshot. Default 1 GiB.
+    /// Bytes of log kept for a voter that is behind, counted before delta encoding. A voter that lacks more is sent a snapshot.
+    /// Default 1 GiB.
     pub log_bytes_kept: u64,
     /// Largest entry of the log, in bytes. A larger command goes in chunks. Default 1 MiB.
     pub entry_bytes_max: usize,
@@ -136,19 +136,19 @@ impl ConsensusConfig {
             api_channel_size: Some(API_QUEUE),
             // The state machine may spend minutes installing a snapshot, and the core must not wait for it.
             state_machine_channel_size: Some(API_QUEUE),
-            // Batching comes from the disk, not from waiting.
+            // Never delay to fill a batch: entries accumulate anyway while the disk flushes.
             api_batch_linger_ms: Some(0),
             // `Consensus::snapshot` decides when to persist and what to purge.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A lagging follower gets the log as long as there is one.
+            // Send a lagging follower log entries, not a snapshot, as long as the log has them.
             replication_lag_threshold: u64::MAX,
-            // Elections begin once the log is known to be this incarnation's.
+            // Elections are enabled later, after checking that the log belongs to this data directory's incarnation.
             enable_elect: false,
             enable_pre_vote: Some(true),
-            // A restarted leader must not stand without a pre-vote: it would depose its successor.
+            // A restarted leader must not campaign without a pre-vote: it would depose its successor.
             enable_leader_restore: Some(false),
-            // The least that openraft accepts: the lease, then one longest election.
+            // The minimum that openraft accepts: the lease plus the longest election timeout.
             quorum_loss_probe_interval: Some(millis(self.election_max).saturating_mul(2)),
             ..openraft::Config::default()
         };

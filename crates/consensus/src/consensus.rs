@@ -1,5 +1,4 @@
-//! The handle on this node's consensus, and the state that its clones share. Its methods are in the files of their
-//! subjects.
+//! The handle on this node's consensus, and the state that its clones share. Most methods are in other files, by topic.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -57,7 +56,7 @@ pub(crate) struct Inner {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) raft: Raft<Cell, MachineAdapter>,
-    /// The leader and the voters. The receiver is kept because every read looks at it.
+    /// Watches the leader and the voters. The receiver is cached because every read checks it.
     pub(crate) server: WatchReceiverOf<Cell, RaftServerMetrics<Cell>>,
     pub(crate) log: LogStore,
     pub(crate) disk: Disk,
@@ -73,10 +72,10 @@ pub(crate) struct Inner {
     pub(crate) entry_bytes_max: usize,
     /// See [`crate::ConsensusConfig::interleave_from`].
     pub(crate) interleave_from: usize,
-    /// Held while a command is interleaved: only one is at a time.
+    /// Held while a command's chunks are interleaved with other entries. Only one command may do so at a time.
     pub(crate) interleaving: Mutex<()>,
     pub(crate) own_command: OwnCommand,
-    /// The kinds of payload that members are known to read.
+    /// The payload kinds that each member is known to support.
     pub(crate) kinds_read: parking_lot::Mutex<HashSet<(Incarnation, u8)>>,
     /// The number of the last chunked command. A single entry is submitted under the read lock, and contiguous chunks
     /// under the write lock.
@@ -120,16 +119,16 @@ impl Consensus {
         self.inner.log.disk_bytes()
     }
 
-    /// Returns the bytes of the entries that the log had at the start and has got since. Pages count whole, however the
-    /// log stores them, so this measures the work of a replay.
+    /// Returns the bytes of the entries in the log at startup plus all appended since. Counted before delta encoding, so this
+    /// measures the work of a replay.
     pub fn log_growth(&self) -> u64 {
         self.inner.log.growth()
     }
 }
 
 impl Inner {
-    /// Runs `look` on the core's state, which is newer than the metrics. Unlike `with_raft_state`, this logs no error
-    /// if the caller has gone meanwhile.
+    /// Runs `look` on openraft's internal state, which is newer than the metrics. Unlike `with_raft_state`, this logs no error if the
+    /// caller was cancelled meanwhile.
     pub(crate) async fn in_state<T: Send + 'static>(
         &self,
         look: impl FnOnce(&RaftState<Cell>) -> T + Send + 'static,

@@ -1,8 +1,8 @@
-//! The space that the log leaves on its disk.
+//! Keeps the log from filling the disk.
 //!
-//! A voter must apply what it has appended, and exits if it cannot. So a follower takes entries only if its disk has room to
-//! store and to apply them. Otherwise it ends the leader's connection as if it were away, and falls behind. It still answers
-//! heartbeats and votes, and the leader keeps offering the entries.
+//! A voter must apply what it has appended, and exits if it cannot. So a follower accepts entries only if it has the space to store
+//! and to apply them. Otherwise it closes the leader's connection, and falls behind. It still answers heartbeats and votes, and the
+//! leader keeps resending the entries.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -13,18 +13,18 @@ use tidemark_host::{DiskPath, Space};
 use crate::Consensus;
 use crate::types::CellEntry;
 
-/// A follower looks at its disk again after entries that take this much.
+/// A follower checks its free space again after accepting this many bytes.
 const LOOK_EVERY_BYTES: u64 = 512 << 10;
-/// What an entry takes besides its command.
+/// The disk overhead of an entry, besides its command.
 const ENTRY_BYTES: u64 = 128;
 
-/// What a follower remembers between two looks at its disk.
+/// A follower's state between two checks of its free disk space.
 #[derive(Debug)]
 pub(crate) struct SpaceGuard {
     directory: DiskPath,
-    /// The bytes that entries may take before the next look.
+    /// The bytes that entries may use before free space is checked again.
     credit: AtomicU64,
-    /// The end of the log, if the last look led to a refusal.
+    /// The last log index at the time of the last check, if that check refused entries.
     refused_at: Mutex<Option<u64>>,
 }
 
@@ -38,7 +38,7 @@ impl SpaceGuard {
     }
 
     pub(crate) fn look(&self) -> Space {
-        // A disk that is broken shows that at the next write.
+        // Ignore the error: a broken disk also fails the next write.
         self.directory.space().unwrap_or(Space::UNKNOWN)
     }
 }
@@ -58,14 +58,14 @@ impl Consensus {
         self.inner.space.look()
     }
 
-    /// Returns the space that a leader may count on. A follower that has refused entries has none until its log moves on: it cannot
-    /// store a small write before them, or before the leader's state that replaces them.
+    /// Returns the free space to report to the leader. A follower that has refused entries reports none until its log advances: even
+    /// a small write must wait for those entries, or for the snapshot that replaces them.
     pub fn disk_space_for_leader(&self) -> Space {
         let (space, log_end) = (self.disk_space(), self.log_end());
         if *self.inner.space.refused_at.lock() == Some(log_end) {
             return space.after(u64::MAX);
         }
-        // The history may write its queue before the leader's next entries arrive. It leaves the margin free.
+        // Subtract the history's queue, which may be written before the next entries arrive. It leaves the safety margin free.
         let queued = self.inner.budget.history_queue_bytes.used() as u64;
         space.after(queued.min(space.for_growth()))
     }
@@ -78,7 +78,7 @@ impl Consensus {
     pub(crate) fn has_room_for(&self, entries: &[CellEntry]) -> bool {
         let guard = &self.inner.space;
         let (mut own, mut later) = (0, 0);
-        // A new leader sends entries again until it has found where the logs agree. Those take no further room.
+        // A new leader resends entries until it finds where the logs agree. Entries already stored need no more space.
         let is_held = |entry: &&CellEntry| self.inner.log.has(&entry.log_id);
         for entry in entries.iter().skip_while(is_held) {
             if let EntryPayload::Normal(proposal) = &entry.payload {
@@ -86,7 +86,7 @@ impl Consensus {
                 later = later.max(proposal.later_disk_bytes());
             }
         }
-        // A new leader's first entry must pass. After a restart, only its commit shows that earlier ones are applied already.
+        // Always accept a new leader's blank entry. After a restart, only its commit shows that earlier ones are applied.
         if own == 0 {
             return true;
         }

@@ -25,7 +25,7 @@ pub enum ConsensusError {
         got: NodeId,
         expected: NodeId,
     },
-    /// The log knows this node under another incarnation: its files were copied, or partly lost.
+    /// The log's membership lists this node with another incarnation: its files were copied, or partly lost.
     #[error("the cell knows node {node} as incarnation {expected}, this is {got}")]
     OtherIncarnation {
         node: NodeId,
@@ -33,7 +33,7 @@ pub enum ConsensusError {
         /// The incarnation in the membership.
         expected: Incarnation,
     },
-    /// The file that says what is durable without the log cannot be read.
+    /// The file `applied`, which records the last persisted entry, cannot be read.
     #[error("read {}", path.display())]
     Applied { path: DiskPath, source: io::Error },
     /// Entries that were never made durable elsewhere are no longer in the log.
@@ -78,7 +78,7 @@ pub enum WaitError {
         action: &'static str,
         waited: Duration,
     },
-    /// The machine could not make everything durable. Nothing is lost: the log keeps it.
+    /// The state machine could not make everything durable. Nothing is lost: the log keeps it.
     #[error("the machine did not persist: {reason}")]
     Persist { reason: String },
     /// Consensus has stopped on this node.
@@ -92,7 +92,7 @@ pub(crate) enum RpcError {
     /// The message is damaged, or of another version.
     #[error("a voter's message cannot be read")]
     Message(#[source] io::Error),
-    /// This node has no room for the entries.
+    /// This node has no disk space for the entries.
     #[error("this voter's disk is full")]
     Full,
     /// Consensus has stopped on this node.

@@ -1,4 +1,4 @@
-//! The first error that consensus on this node cannot survive.
+//! The first fatal error of consensus on this node.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use tidemark_host::{TaskFailure, Tasks};
 use tidemark_protocol::with_causes;
 use tokio::sync::watch;
 
-/// The first fatal error of the log, the machine or the core task. It is never cleared.
+/// The first fatal error of the log, the state machine or openraft's core task. It is never cleared.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Failure {
     first: Arc<watch::Sender<Option<Arc<str>>>>,

@@ -1,15 +1,15 @@
-//! The newest term that this node knows. It ends a leadership as soon as another one begins.
+//! Tracks the newest term that this node has seen, so that a deposed leader stops proposing at once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidemark_protocol::Term;
 
-/// Says whether work that began in a term may still be proposed.
+/// Checks whether work that began in a term may still be proposed.
 ///
-/// `save_vote` closes it before the vote is on disk, and so before any entry of the newer leader is stored or applied.
-/// That is the earliest ordered sign of a lost leadership. The fence only saves work by refusing early. What keeps a
-/// stale transaction from taking effect is the check of its base in [`crate::Machine::apply`].
+/// `save_vote` closes it before the vote is on disk, and so before any entry of the newer leader is stored or applied. That is the
+/// earliest ordered sign of a lost leadership. The fence only saves work by refusing early. What keeps a stale transaction from
+/// taking effect is the check of its base position in [`crate::Machine::apply`].
 #[derive(Clone, Debug, Default)]
 pub struct Fence {
     newest: Arc<AtomicU64>,

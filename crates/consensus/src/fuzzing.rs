@@ -52,7 +52,7 @@ pub fn entry(bytes: &[u8]) {
     record::<StoredPayload>(bytes);
 }
 
-/// Decodes a delta that follows that of the sample transaction.
+/// Decodes a delta, with a decoder that has already applied the sample transaction's delta.
 pub fn delta(bytes: &[u8]) {
     let Ok(Some(delta)) = Delta::get(&mut &bytes[..]) else {
         return;
@@ -122,7 +122,7 @@ pub fn manifest(bytes: &[u8]) {
     }
 }
 
-/// Returns the manifests of no database and of one.
+/// Returns two encoded sample manifests: an empty one, and one with a database.
 pub fn manifests() -> Vec<Vec<u8>> {
     let position = |seq| Position {
         epoch: Epoch::FIRST,

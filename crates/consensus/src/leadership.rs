@@ -13,7 +13,7 @@ use crate::types::Cell;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderInfo {
     pub node: NodeId,
-    /// Its base URL. Empty if the membership has none.
+    /// The leader's base URL. Empty if the membership has none.
     pub address: String,
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn publish_leadership(
     publish: watch::Sender<Leadership>,
 ) {
     loop {
-        // Read both after being woken: a change in between wakes again.
+        // Read both watches after every wakeup. A change between the two reads causes another wakeup.
         let applied = *applied_term.borrow_and_update();
         let seen = observe(&server.borrow_watched(), applied);
         publish.send_if_modified(|current| {

@@ -37,9 +37,8 @@ use crate::{
 impl Consensus {
     /// Recovers this node from its log, then takes part in the cell.
     ///
-    /// Before it returns, it applies the committed entries that only the log has. A cell of one leads after two fsyncs:
-    /// wait for [`Consensus::leadership`]. With an empty log the node waits for [`Consensus::initialize`], or for a
-    /// leader that adds it.
+    /// Before it returns, it applies the committed entries that only the log has. A cell's only voter leads after two fsyncs: wait
+    /// for [`Consensus::leadership`]. With an empty log the node waits for [`Consensus::initialize`], or for a leader that adds it.
     pub async fn start(
         config: ConsensusConfig,
         disk: Disk,
@@ -49,8 +48,8 @@ impl Consensus {
         Self::start_boxed(config, disk, transport, Box::new(machine)).await
     }
 
-    /// A future that is not boxed is compiled in the crate that awaits it. This one brings all of openraft with it, and test
-    /// builds optimise this crate for its sake.
+    /// Boxes the startup future, which includes all of openraft, so that it is compiled in this crate and not in the caller's. Test
+    /// builds optimise this crate for that reason.
     fn start_boxed(
         config: ConsensusConfig,
         disk: Disk,
@@ -122,7 +121,7 @@ impl Consensus {
                 let ended = metrics.borrow_watched().running_state.clone();
                 match ended {
                     Ok(()) => failure.set("consensus stopped", &Fatal::<Cell>::Panicked),
-                    // openraft also reports this after a panic of the state machine.
+                    // Check `stopping`, because openraft also reports `Stopped` after a panic of the state machine.
                     Err(Fatal::Stopped) if stopping.is_cancelled() => {}
                     Err(error) => failure.set("consensus stopped", &error),
                 }
@@ -182,7 +181,7 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Creates a new cell of these voters, which include this node. Does nothing if this node's log has begun.
+    /// Creates a new cell of these voters, which include this node. Does nothing if this node's log is initialized already.
     ///
     /// Only one node of a cell may call this, and all `members` must have empty logs.
     pub async fn initialize(&self, members: Vec<(NodeId, Member)>) -> Result<(), ConsensusError> {
@@ -207,7 +206,7 @@ impl Consensus {
         }
     }
 
-    /// Whether this node's log has begun, by [`Consensus::initialize`] or by a leader that added the node.
+    /// Whether this node's log was initialized, by [`Consensus::initialize`] or by a leader that added the node.
     pub async fn is_initialized(&self) -> Result<bool, ConsensusError> {
         let inner = &*self.inner;
         let initialized = inner.raft.is_initialized().await;
@@ -221,7 +220,7 @@ impl Consensus {
         ConsensusError::Fatal { reason }
     }
 
-    /// Stops taking part and closes the log. Proposals without an outcome get [`crate::Proposed::Unknown`].
+    /// Shuts down Raft and closes the log. Proposals without an outcome get [`crate::Proposed::Unknown`].
     pub async fn stop(&self) {
         let inner = &self.inner;
         inner.stopping.cancel();
@@ -238,7 +237,7 @@ impl Consensus {
 }
 
 impl Inner {
-    /// Refuses the log of another incarnation, and then allows elections. The only voter of a cell stands at once.
+    /// Refuses the log of another incarnation, and then enables elections. A cell's only voter starts one at once.
     async fn check_membership(&self, config: &ConsensusConfig) -> Result<(), ConsensusError> {
         let failed = |error| fatal(&self.failure, &error);
         let node = config.node.0;
@@ -257,7 +256,7 @@ impl Inner {
                 expected,
             });
         }
-        // In this case openraft would wait for a timeout.
+        // Start the election now: a sole voter whose last vote was not for itself would otherwise wait for a timeout.
         if alone && voted_for != node {
             self.raft.trigger().elect(false).await.map_err(failed)?;
         }
@@ -266,7 +265,7 @@ impl Inner {
     }
 }
 
-/// Opens the log and reads what is durable without it, on a thread that may block.
+/// Opens the log and reads the file `applied`, on a thread that may block.
 async fn open(
     config: &ConsensusConfig,
     disk: &Disk,
@@ -299,7 +298,7 @@ async fn open(
     let opened = if disk.slow.is_some() {
         disk.run(open).await
     } else {
-        // The log's thread has the priority of the thread that starts it, and that of the SQL threads is low.
+        // Not on a SQL thread: the log's thread would inherit its low priority.
         let opened = tokio::task::spawn_blocking(open).await;
         opened.map_err(std::io::Error::other)
     };

@@ -8,7 +8,7 @@ use tidemark_protocol::Term;
 use crate::types::LogId;
 use crate::{Consensus, LogIndex};
 
-/// A reading of the state of consensus. Sizes are in bytes.
+/// The current metrics of consensus. Sizes are in bytes.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ConsensusMetrics {
     /// Newest term known.
@@ -19,15 +19,15 @@ pub struct ConsensusMetrics {
     pub committed: Option<LogIndex>,
     /// Last entry that the leader has reported as committed. This node may lack it.
     pub cell_committed: Option<LogIndex>,
-    /// Last entry handed to the machine.
+    /// Last entry passed to the state machine.
     pub applied: Option<LogIndex>,
-    /// Last entry durable without the log.
+    /// Last entry that the state machine has persisted.
     pub durable: Option<LogIndex>,
     /// Last entry removed from the log.
     pub purged: Option<LogIndex>,
-    /// Proposals without an outcome.
+    /// Proposals in flight.
     pub in_flight: u64,
-    /// Bytes of the proposals without an outcome.
+    /// Bytes of the proposals in flight.
     pub in_flight_bytes: u64,
     /// Bytes appended and not yet flushed.
     pub unflushed_bytes: u64,
@@ -46,7 +46,7 @@ pub struct ConsensusMetrics {
 }
 
 impl Consensus {
-    /// Returns the current figures.
+    /// Returns the current metrics.
     pub fn metrics(&self) -> ConsensusMetrics {
         let inner = &*self.inner;
         let raft = inner.metrics();

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use crate::Consensus;
 use crate::types::Cell;
 
-/// Entries that may wait for the end of a pause: about half of openraft's queue, if each comes alone.
+/// The most entries that may queue up during a pause: about half of openraft's queue, if none are batched.
 const WAITING_MAX: u64 = 30_000;
 
 /// Keeps the state machine from applying entries, until it is dropped.
@@ -26,7 +26,7 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// Whether it has not ended early.
+    /// Whether the pause is still in effect.
     pub fn lasts(&self) -> bool {
         !self.resume.is_closed()
     }
@@ -52,7 +52,7 @@ impl Consensus {
                     }
                 })
             });
-            // The caller learns of a stop by the closed channel.
+            // Ignore the error: if consensus has stopped, the caller sees the closed channel.
             drop(paused.await);
         });
         pause.await.ok()

@@ -1,4 +1,4 @@
-//! Guarantees that a test can make this crate break, to see that the checkers notice.
+//! Deliberate bugs that tests can enable, to verify that the checkers detect them.
 //!
 //! Each function returns `false` unless a test has turned its fail point on. Other builds have no fail points.
 

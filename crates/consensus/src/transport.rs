@@ -23,7 +23,7 @@ pub struct Channel {
     pub requests: mpsc::Sender<Bytes>,
     /// The responses.
     pub answers: mpsc::Receiver<Bytes>,
-    /// The pages that were sent, if the follower reads deltas. The connection owns them, so an idle one frees them.
+    /// The delta encoder, if the follower supports deltas. The connection owns it, so closing an idle one frees it.
     pub(crate) encoder: Weak<Mutex<Encoder>>,
 }
 

@@ -59,9 +59,9 @@ pub struct LogIndex(pub u64);
 /// The data of a snapshot, as openraft passes it from one voter to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SnapshotContent {
-    /// The machine's description of the state.
+    /// The encoded manifest: the position of every database.
     pub(crate) manifest: Bytes,
-    /// Base URL of the node that has it. Empty if that node is not in its own membership.
+    /// Base URL of the node from which to fetch the databases. Empty if that node is not in its own membership.
     pub(crate) source: String,
 }
 

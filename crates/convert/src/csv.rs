@@ -1,11 +1,11 @@
 //! Converts CSV to SQL.
 //!
 //! 1. [`layout`] finds the table in the file.
-//! 2. [`survey`] looks at all cells, and [`header`] gives them their columns.
+//! 2. [`survey`] infers types from all cells, and [`header`] gives them their columns.
 //! 3. [`value`] writes each cell for its column.
 //!
-//! Whatever is guessed or left out gets a note. A row with other cells than the header, or a word where numbers belong,
-//! ends the import.
+//! Whatever is guessed or left out gets a note. A row with a different number of cells than the header, or a word where numbers
+//! belong, fails the import.
 
 mod drawn;
 mod header;
@@ -64,7 +64,7 @@ pub(super) fn write(
     };
     let sheet = Sheet::new(text, &layout, (name, known), options)?;
     let surveys = sheet.survey(script)?;
-    // Our export ends every line. Spreadsheets, which end lines in CRLF, often leave the last one open.
+    // Our export ends every line. Skip CRLF files, as spreadsheets often omit the final line ending.
     if text.contains('\n') && !text.ends_with('\n') && !text.contains('\r') {
         let note =
             "the last line has no line end: if the file was cut off, its last row is incomplete";
@@ -106,14 +106,14 @@ pub(super) fn write(
     sheet.write(script, known.map_or(name, |table| &table.name), &columns)
 }
 
-/// The rows of a file, with a name for each of their cells.
+/// The rows of a CSV file, with its column names.
 struct Sheet<'s> {
     layout: &'s Layout<'s>,
     options: &'s RowOptions,
     names: Vec<&'s str>,
     /// Where the names are from, for a message.
     named_by: String,
-    /// Whether the file begins as our export of the table does.
+    /// Whether the header line is exactly what `tidemark export` writes for the table.
     is_export: bool,
     keeps_empty_rows: bool,
 }
@@ -182,7 +182,7 @@ impl<'s> Sheet<'s> {
         })
     }
 
-    /// Marks the columns without a type for which an export has only numbers. All others of them get texts.
+    /// In one of our exports, marks the untyped columns that have only numbers. Other untyped columns get text.
     fn restore_numbers(&self, columns: &mut [Option<Column>]) -> anyhow::Result<()> {
         if !self.is_export || self.options.decimal_comma {
             return Ok(());
@@ -211,7 +211,7 @@ impl<'s> Sheet<'s> {
         Ok(())
     }
 
-    /// Lets numeric columns keep what stands in quotes as text, if the file would write a number or a missing one without them.
+    /// Lets numeric columns keep quoted cells as text, if the file leaves numbers and missing values unquoted.
     fn keep_quoted_texts(&self, columns: &mut [Option<Column>], surveys: &[Survey]) {
         let quotes_numbers = columns.iter().zip(surveys).any(|(column, survey)| {
             survey.has_quoted_number
@@ -237,7 +237,7 @@ impl<'s> Sheet<'s> {
         }
     }
 
-    /// Looks at all cells, and notes the rows that may be no data.
+    /// Scans all cells to infer column types, and reports rows that may not be data, such as totals.
     fn survey(&self, script: &mut Script) -> anyhow::Result<Vec<Survey>> {
         let mut surveys = vec![Survey::default(); self.names.len()];
         let (mut empty, mut repeated, mut last) = (0, None, None);

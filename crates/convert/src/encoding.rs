@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use anyhow::{Context as _, bail};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-/// Bytes of a text that are looked at to recognise UTF-16 without a mark.
+/// How many bytes are sampled to recognise UTF-16 without a byte-order mark.
 const SAMPLE_BYTES: usize = 1024;
 
-/// The text, and what it was written in.
+/// Returns the decoded text and its encoding, which is detected unless `wanted` names it.
 pub(super) fn decode<'b>(
     bytes: &'b [u8],
     wanted: Option<&str>,
@@ -37,7 +37,7 @@ fn detect(bytes: &[u8]) -> &'static Encoding {
         return encoding;
     }
     let sample = &bytes[..bytes.len().min(SAMPLE_BYTES) & !1];
-    // Zeros that begin below a first line of plain text are in cells.
+    // If the first line has no zero bytes, later ones are cell content and no sign of UTF-16.
     let mut before_zero = sample.iter().take_while(|byte| **byte != 0).skip(1);
     let has_plain_line =
         before_zero.any(|byte| *byte == b'\n') && std::str::from_utf8(bytes).is_ok();
@@ -49,7 +49,7 @@ fn detect(bytes: &[u8]) -> &'static Encoding {
             .filter(|byte| **byte == 0)
             .count()
     };
-    // Most letters and all separators are below 256.
+    // In UTF-16, most letters and all separators have a zero high byte.
     if has_plain_line {
         UTF_8
     } else if zeros(1) > sample.len() / 4 {
@@ -63,7 +63,7 @@ fn detect(bytes: &[u8]) -> &'static Encoding {
     }
 }
 
-/// Whether some characters beyond ASCII are valid UTF-8. If so, the invalid ones are damage.
+/// Whether some non-ASCII characters are valid UTF-8. If so, the file is corrupt UTF-8 and not Windows-1252.
 fn has_utf_8(bytes: &[u8]) -> bool {
     let mut chunks = bytes.utf8_chunks();
     chunks.any(|chunk| !chunk.valid().is_ascii())

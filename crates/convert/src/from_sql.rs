@@ -43,13 +43,13 @@ pub fn from_sql(
         .into_iter()
         .chain(rows.bytes_note())
         .chain(rows.invalid_text_note());
-    // What went wrong with the output explains why the read ended.
+    // Report a write error first, because it is what aborted the read.
     rows.finish().context("write the rows")?;
     read?;
     Ok((path, notes.collect()))
 }
 
-/// The name of the SQLite file before it takes its place.
+/// The name of the SQLite file in the work folder.
 const BUILT: &str = "export.db";
 
 fn built(sql: &Path, work: &Path, statement_bytes: usize) -> anyhow::Result<SqliteFile> {
@@ -62,7 +62,7 @@ fn built(sql: &Path, work: &Path, statement_bytes: usize) -> anyhow::Result<Sqli
     )?)
 }
 
-/// The table that is meant.
+/// Returns the table to export: the one that was named, or else the database's only table.
 fn only_table(file: &mut SqliteFile, wanted: &[String]) -> anyhow::Result<String> {
     const TABLES: &str = "SELECT name FROM pragma_table_list WHERE schema = 'main' \
         AND type IN ('table', 'virtual') AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \

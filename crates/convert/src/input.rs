@@ -11,10 +11,10 @@ use tidemark_protocol::convert::{Allowed, Content, HEAD_BYTES, INPUT};
 
 /// The name that stands for standard input.
 pub(super) const STDIN: &str = "-";
-/// How often a file may be compressed. A download sometimes is twice.
+/// The limit on nested layers of compression. Downloads sometimes have two.
 const LAYERS_MAX: usize = 2;
 
-/// What was read.
+/// The decompressed content of an input file.
 pub(super) enum Input {
     Text(Vec<u8>),
     /// A SQLite file, which is read where it is.

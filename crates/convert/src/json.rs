@@ -1,7 +1,7 @@
 //! Converts JSON objects to SQL.
 //!
-//! Values that JSON lacks are written as in exact answers: `{"base64":"…"}` for bytes, and `{"real":"Infinity"}`. Other lists and
-//! objects are stored as JSON text, and `true` and `false` as 1 and 0.
+//! Values that JSON lacks are written as in the API's exact JSON: `{"base64":"…"}` for bytes, and `{"real":"Infinity"}`. Other lists
+//! and objects are stored as JSON text, and `true` and `false` as 1 and 0.
 
 mod objects;
 
@@ -64,7 +64,7 @@ pub(super) fn write(
             let Some(column) = column else { continue };
             let place = || format!("line {line}, \"{name}\"");
             let mut field = Field::read(value).with_context(place)?;
-            // D1 answers with a list of numbers for bytes.
+            // D1's responses encode a blob as an array of numbers.
             if objects.has_opened_answer
                 && column.affinity == Affinity::Blob
                 && let Field::Nested(list) = field
@@ -119,7 +119,7 @@ fn columns_of<'t>(
 struct Survey {
     name: String,
     affinity: Option<Affinity>,
-    /// The first number that a double does not hold, with its line.
+    /// The first number that would lose digits as a double, with its line.
     long: Option<String>,
 }
 
@@ -193,7 +193,7 @@ fn infer_columns(text: &str, may_round: bool, script: &mut Script) -> anyhow::Re
     Ok(surveys.into_iter().map(column).collect())
 }
 
-/// What SQLite makes of a value.
+/// A JSON value, classified by how it is stored in SQLite.
 enum Field<'t> {
     Null,
     Number(Number<'t>),

@@ -47,7 +47,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// By the end of the file's name, if that says it.
+    /// Returns the format that the file's extension indicates, if any.
     pub fn of_name(path: &Path) -> Option<Self> {
         let end = path.extension()?.to_str()?.to_ascii_lowercase();
         match end.as_str() {

@@ -6,9 +6,9 @@ use tidemark_protocol::{ValueRef, dump};
 use super::shown;
 use super::table::Affinity;
 
-/// A double keeps any number of so many digits.
+/// A double preserves any decimal number with up to this many digits.
 const DIGITS_SAFE: usize = 15;
-/// SQLite finds the nearest double for so many decimals. With more, it sometimes takes a neighbour.
+/// SQLite parses up to this many decimals to the nearest double. With more, it is sometimes off by one ulp.
 const DECIMALS_SAFE: usize = 3;
 
 /// A decimal number, in the parts in which it is written.
@@ -43,7 +43,7 @@ impl<'t> Number<'t> {
         })
     }
 
-    /// Whether it has neither a point nor an exponent.
+    /// Whether the number has neither a decimal point nor an exponent.
     pub(super) fn is_whole(self) -> bool {
         self.fraction.is_none() && self.exponent.is_none()
     }
@@ -74,7 +74,7 @@ impl<'t> Number<'t> {
         let (digits, real) = (self.digits(), self.real());
         let prints =
             |text: String| Number::parse(&text).is_some_and(|back| back.digits() == digits);
-        // Many programs print more digits of a double than it needs. No double has a thousand.
+        // Also accept a double printed with more digits than needed, as many programs do. None has over 1000.
         let decimals = digits.len().clamp(1, 1000) - 1;
         prints(format!("{real:e}")) || !self.is_whole() && prints(format!("{real:.decimals$e}"))
     }
@@ -119,7 +119,7 @@ impl<'t> Number<'t> {
         } else if decimals <= DECIMALS_SAFE {
             out.extend_from_slice(self.text.as_bytes());
         } else {
-            // Both sides are exact, and a division rounds correctly.
+            // Write `digits/1eN`: both operands are exact doubles, and division rounds correctly.
             out.extend(self.text.bytes().filter(|byte| *byte != b'.'));
             out.extend_from_slice(format!("/1e{decimals}").as_bytes());
         }
@@ -143,7 +143,7 @@ pub(super) fn infinity(text: &str) -> Option<f64> {
     is_infinite.then(|| text.parse().ok()).flatten()
 }
 
-/// Rewrites a number with a decimal comma, or with its thousands set apart (`1.234,5`, `1 234`), as SQLite reads it.
+/// Rewrites a number with a decimal comma, or with thousands separators (`1.234,5`, `1 234`), as SQLite reads it.
 pub(super) fn with_point(text: &str) -> Option<String> {
     const GAPS: [char; 6] = ['.', ' ', '\u{a0}', '\u{202f}', '\'', '’'];
     if !matches!(

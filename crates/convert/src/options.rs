@@ -1,4 +1,4 @@
-//! What the user says about the rows of a file. Whatever is left unsaid is detected.
+//! The options for importing rows of CSV or JSON. Those that are not given are detected.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use tidemark_protocol::convert::EmptyRows;

@@ -10,15 +10,15 @@ use super::number::Number;
 use super::table::Affinity;
 use crate::counted;
 
-/// The form of a table.
+/// The output format of rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RowFormat {
     Csv,
     /// CSV with tabs between the cells.
     Tsv,
-    /// One list, an object a line.
+    /// One JSON array, with one object per line.
     Json,
-    /// An object a line and nothing else.
+    /// One JSON object per line, without an enclosing array.
     JsonLines,
 }
 
@@ -38,17 +38,17 @@ pub struct RowWriter<W> {
     out: W,
     form: RowFormat,
     names: Vec<String>,
-    /// The columns for numbers, if their types are known. Quotes tell an import that a text is meant there.
+    /// Whether each column is numeric, if types are known. Text in those is quoted, so that an import keeps it as text.
     for_numbers: Vec<bool>,
     line: Vec<u8>,
     count: u64,
     escapes_formulas: bool,
     is_for_import: bool,
-    /// The number of cells that a spreadsheet would run.
+    /// The number of cells that a spreadsheet would run as formulas.
     formulas: u64,
     has_bytes: bool,
     has_invalid_text: bool,
-    /// The row that a read is about to give.
+    /// The values of the row that is being received as a `ResultSink`.
     values: Vec<Value>,
     failed: Option<io::Error>,
 }
@@ -80,7 +80,7 @@ impl<W: Write> RowWriter<W> {
         }
     }
 
-    /// Also quotes the cells of a single column that an import could take for several.
+    /// In a one-column file, also quotes cells that an import might otherwise split into several columns.
     pub(super) fn for_import(self) -> Self {
         Self {
             is_for_import: true,
@@ -202,7 +202,7 @@ impl<W: Write> RowWriter<W> {
         written
     }
 
-    /// A sink can stop a read only by reporting a limit.
+    /// Saves a write error for `finish`, and returns a fake limit, which is the only way for a sink to stop a query.
     fn stop_if_failed(&mut self, written: io::Result<()>) -> Result<(), AnswerLimit> {
         written.map_err(|error| {
             self.failed = Some(error);
@@ -225,12 +225,12 @@ pub(super) fn needs_quotes(text: &str) -> bool {
         || text.ends_with(' ')
 }
 
-/// Whether a text, alone on its line, looks like a line of a table in another form.
+/// Whether a text, alone on its line, could be mistaken for a line of a table that a SQL shell printed.
 pub(super) fn looks_like_a_table(text: &str) -> bool {
     text.contains(['|', '─', '│']) || ["--", "  ", " = "].iter().any(|mark| text.contains(mark))
 }
 
-/// NULL is an empty cell, and an empty text or blob is `""`. Bytes are hexadecimal digits.
+/// Writes one CSV cell. NULL is empty, an empty text or blob is `""`, and other blobs are hexadecimal.
 fn cell(out: &mut Vec<u8>, value: &Value, quotes: impl Fn(&str) -> bool) {
     match value {
         Value::Null => {}

@@ -36,8 +36,8 @@ impl ScriptFile {
         script.finish()
     }
 
-    /// Returns this script with its foreign keys checked only at the end, if it is an export with a unique index. Those of D1
-    /// and of earlier releases create it after the rows, even if a foreign key needs it.
+    /// Returns this script with its foreign keys checked only at the end, if it is an export with a unique index. Exports of D1 and
+    /// of earlier releases create the index after the rows, even if a foreign key needs it.
     pub fn with_keys_checked_last(&self) -> anyhow::Result<Option<Self>> {
         let sql = SqlFile::open(Arc::new(DiskFile::from(self.file.reopen()?)))?;
         let text = sql.text();
@@ -47,7 +47,7 @@ impl ScriptFile {
             return Ok(None);
         }
         let mut script = Script::new()?;
-        // All lines keep their numbers.
+        // No newline after the PRAGMA, so that all lines keep their numbers.
         script.write(b"PRAGMA foreign_keys=OFF;")?;
         script.write(text.as_bytes())?;
         script.finish().map(Some)
@@ -80,7 +80,7 @@ impl Script {
         }
     }
 
-    /// Writes text of no special origin.
+    /// Writes text without recording a source line.
     pub(super) fn write(&mut self, text: &[u8]) -> anyhow::Result<()> {
         self.hash.update(text);
         self.bytes += text.len() as u64;
@@ -90,7 +90,7 @@ impl Script {
     /// Writes a statement, which came from line `source` of the file.
     pub(super) fn line(&mut self, text: &[u8], source: u64) -> anyhow::Result<()> {
         let line = self.lines + 1;
-        // Names may have line ends; values are written without.
+        // A statement may span lines: identifiers may contain newlines, though values never do.
         self.lines += 1 + text.iter().filter(|byte| **byte == b'\n').count() as u64;
         if self.converted.source_of(line) != Some(source) {
             let source = Some(source);
@@ -113,7 +113,7 @@ impl Script {
     }
 }
 
-/// Adds a text in quotes, on one line.
+/// Appends a text as a SQL literal, on one line.
 pub(super) fn text(out: &mut Vec<u8>, text: &str) {
     dump::write_value(out, ValueRef::Text(text.as_bytes()));
 }

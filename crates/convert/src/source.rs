@@ -1,4 +1,4 @@
-//! A file to import: what the user says of it, and the SQL that it becomes.
+//! A file to import, with its options, and its conversion to SQL.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,14 +41,14 @@ pub struct Source {
 }
 
 impl Source {
-    /// Whether it comes from standard input.
+    /// Whether the input is standard input.
     pub fn is_stdin(&self) -> bool {
         [STDIN, "/dev/stdin", "/dev/fd/0"]
             .iter()
             .any(|name| self.file == Path::new(name))
     }
 
-    /// Whether it is a pipe without a name that a table could have.
+    /// Whether the input is a pipe, with no file name to derive a table name from.
     fn is_unnamed(&self) -> bool {
         self.is_stdin()
             || self
@@ -70,7 +70,7 @@ impl Source {
         table_for(&self.file, self.table.as_deref())
     }
 
-    /// As typed in the shell: like the words of `tidemark import`, or with the table behind the file.
+    /// Parses the arguments of the shell's `.import`: those of `tidemark import`, or a file followed by a table.
     pub fn parse_words(words: &[String]) -> Result<Self, clap::Error> {
         #[derive(Parser, Debug)]
         #[command(name = ".import", no_binary_name = true)]
@@ -132,9 +132,8 @@ impl TryFrom<SourceFile> for Source {
     }
 }
 
-/// The file at `path` as SQL. `known` is the table that rows would go to, if it exists. Blocks.
-/// What `show_progress` returns is kept until the work ends.
-/// SQLite may take `statement_bytes` of memory for one statement.
+/// The file at `path` as SQL. `known` is the table that rows would go to, if it exists. Blocks. The guard that `show_progress`
+/// returns is held until the work ends. SQLite may take `statement_bytes` of memory for one statement.
 pub fn to_sql<P>(
     args: &Source,
     path: &Path,
@@ -143,7 +142,7 @@ pub fn to_sql<P>(
     statement_bytes: usize,
     show_progress: fn() -> P,
 ) -> anyhow::Result<ScriptFile> {
-    // The user may be typing the input.
+    // Show no progress while reading standard input, because the user may be typing.
     let reading = (!args.is_stdin()).then(show_progress);
     let input = input::read(path, allowed)?;
     let _reading = reading.unwrap_or_else(show_progress);
@@ -157,7 +156,7 @@ pub fn to_sql<P>(
         Input::Sqlite => from_sqlite(path, statement_bytes),
         Input::SqliteCopy(folder) => from_sqlite(&folder.path().join(INPUT), statement_bytes),
     };
-    // The caller names the file as the user knows it.
+    // Drop the path, which may be a temporary one. The caller adds the user's file name.
     script.map_err(|error| match error.downcast_ref() {
         Some(FileError::Sqlite { reason, .. }) => anyhow!("{reason}"),
         _ => error,
@@ -181,7 +180,7 @@ fn from_text(args: &Source, bytes: &[u8], known: Option<&Table>) -> anyhow::Resu
     let mut script = Script::new()?;
     if let Some(at) = text.find('\0') {
         let line = 1 + text[..at].matches('\n').count();
-        // A crash may leave zeros in place of a file's end.
+        // Zero bytes are allowed only in CSV cells, and not at the end of the file, where a crash may have left them.
         if format != Format::Csv || line == 1 || text.ends_with('\0') {
             bail!(
                 "line {line} has a zero byte: this is no text, or one of another encoding (--encoding)"
@@ -222,10 +221,10 @@ fn from_text(args: &Source, bytes: &[u8], known: Option<&Table>) -> anyhow::Resu
         csv::write(&mut script, (text, usual), &name, known, &args.rows)?
     };
     if rows == 0 {
-        // A node refuses a script without a statement.
+        // Write a harmless PRAGMA, because a node refuses a script without a statement.
         defer_foreign_keys(&mut script)?;
     }
-    // The table's constraints and triggers may store fewer.
+    // Report the rows in the file, not the rows stored: constraints and triggers may drop some.
     let rows = counted(rows, "row");
     script.note(format!("the file has {rows} for the table {name}"));
     script.finish()

@@ -1,4 +1,4 @@
-//! Passes a file of SQL on. It looks for signs that it was cut off, and changes only line ends that SQLite would overlook.
+//! Copies a SQL file into the script. Checks it for truncation, and changes only line endings that SQLite would not recognise.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use tidemark_protocol::sql::first_token;
 
 use super::script::Script;
 
-/// Other databases name themselves within so many lines of their dumps.
+/// How many leading lines are searched for the banner of another database system's dump.
 const HEAD_LINES: usize = 5;
 const OTHER_DUMPS: [&str; 4] = [
     "MySQL dump",

@@ -8,7 +8,7 @@ use super::script::Script;
 
 /// The number of a new table's columns that are shown to the user, at most.
 const COLUMNS_SHOWN: usize = 20;
-/// SQLite allows no more columns in a table.
+/// SQLite's limit on the number of columns in a table.
 pub(super) const COLUMNS_MAX: usize = 2000;
 
 /// SQLite's type affinities, which decide how a column stores a text.
@@ -31,7 +31,7 @@ pub(super) enum Affinity {
     None,
 }
 
-/// A column that rows go to.
+/// A column of the import's target table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Column {
     pub(super) name: String,
@@ -45,18 +45,18 @@ pub(super) struct Column {
     pub(super) keeps_empty_texts: bool,
     /// Whether a word in quotes is a text although the column is numeric.
     pub(super) keeps_quoted_words: bool,
-    /// The name as SQL.
+    /// The name as a quoted SQL identifier.
     quoted: String,
 }
 
-/// A table that is there.
+/// The schema of the import's target table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Table {
     pub(super) name: String,
     pub(super) columns: Vec<Column>,
-    /// Whether a row may refer to one that comes later in the file.
+    /// Whether the table has a foreign key to itself, so that a row may refer to a later one in the file.
     pub(super) refers_to_itself: bool,
-    /// Whether it is STRICT, so that its numeric columns hold no texts.
+    /// Whether the table is STRICT, so that its numeric columns hold no texts.
     pub is_strict: bool,
 }
 
@@ -89,7 +89,7 @@ impl Affinity {
         !matches!(self, Self::Text | Self::Blob | Self::Numbers | Self::None)
     }
 
-    /// Whether the import refuses words of CSV for the column.
+    /// Whether the import refuses non-numeric CSV cells for the column.
     pub(super) fn is_strict(self) -> bool {
         matches!(self, Self::Integer | Self::Real)
     }
@@ -158,7 +158,7 @@ impl Table {
         })
     }
 
-    /// Finds a column by its name, in any case, and if need be without stray spaces.
+    /// Finds a column by name, ignoring case. Falls back to the name with its white space normalised.
     pub(super) fn column(&self, name: &str) -> Option<&Column> {
         let find = |name: &str| {
             self.columns
@@ -168,7 +168,7 @@ impl Table {
         find(name).or_else(|| find(&tidy_name(name)))
     }
 
-    /// Returns the column that takes the values of this name, or `None` if SQLite computes them.
+    /// Returns the column of this name, or `None` if it is a generated column. Fails if there is no such column.
     pub(super) fn settable(
         &self,
         name: &str,

@@ -1,4 +1,4 @@
-//! Files as people save them, and the SQL that they become.
+//! Tests the conversion of real-world files to SQL.
 #![allow(clippy::unwrap_used)]
 
 mod files;
@@ -73,7 +73,7 @@ fn one_table_is_the_same_with_each_separator_and_line_end() {
 
 #[test]
 fn cells_keep_what_they_say() {
-    // Codes with zeros in front are texts, empty cells NULL, two quotes an empty text, blank rows nothing.
+    // Codes with leading zeros stay text, empty cells become NULL, `""` is an empty text, and blank rows are skipped.
     let text = "zip,n,note\n01234,,\"\"\n99999,7,x\n,,\n";
     assert_eq!(
         from_csv(text, None, &RowOptions::default()).unwrap(),
@@ -83,7 +83,7 @@ fn cells_keep_what_they_say() {
     );
 }
 
-/// At stake: nobody finds out months later that prices cannot be summed up.
+/// Numbers with a decimal comma stay text. The import must report that, or sums over them go wrong unnoticed.
 #[test]
 fn numbers_with_a_comma_are_kept_and_reported() {
     let text = "id;price\n1;2,5\n   \n2;-0,25\n";
@@ -108,7 +108,7 @@ fn numbers_with_a_comma_are_kept_and_reported() {
     );
 }
 
-/// As spreadsheets write them where the comma is the decimal sign.
+/// Spreadsheets write thousands separators like these in locales with a decimal comma.
 #[test]
 fn thousands_may_be_set_apart_where_commas_are_decimal() {
     let comma = &RowOptions {
@@ -189,7 +189,7 @@ fn rows_go_to_the_columns_that_the_header_names() {
     };
     assert!(rows("Our prices\nid,name\n1,a\n", titled).is_ok());
 
-    // As other programs import: by the order of the columns.
+    // Without a header, values are assigned by column order, as in other programs.
     let bare = &RowOptions {
         no_header: true,
         ..RowOptions::default()
@@ -268,7 +268,7 @@ fn text_is_read_in_what_it_was_saved_in() {
     ] {
         assert_eq!(encoding::decode(&bytes, None).unwrap().0, want, "{bytes:?}");
     }
-    // One bad byte does not make every other letter one of Windows.
+    // One invalid byte in UTF-8 is an error, and no reason to decode the whole file as a Windows code page.
     let damaged = [want.as_bytes(), b"\xff"].concat();
     let error = encoding::decode(&damaged, None).unwrap_err().to_string();
     assert!(error.starts_with("line 3 is not UTF-8"), "{error}");

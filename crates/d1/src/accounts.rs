@@ -1,5 +1,4 @@
-//! Answers the questions about users and accounts that D1's tools ask first. Every node answers them itself, since all
-//! accounts are the same.
+//! Serves the user and account endpoints that D1's tools call first. Every node answers locally, since all accounts are the same.
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request};
@@ -13,7 +12,7 @@ use tidemark_protocol::d1::{ACCOUNT, Account, Membership, ResultInfo, TokenStatu
 
 use crate::api::{D1Gateway, Shared};
 
-/// The page is read as text: one that is not a number is empty.
+/// `page` is kept as text, so that a non-numeric value yields an empty page instead of an error.
 #[derive(Deserialize)]
 pub(crate) struct PageQuery {
     page: Option<String>,

@@ -37,7 +37,7 @@ use crate::api::{D1Gateway, Shared};
 const STORAGE: &str = "d1StorageAdaptiveGroups";
 const ANALYTICS: &str = "d1AnalyticsAdaptiveGroups";
 const QUERIES: &str = "d1QueriesAdaptiveGroups";
-/// Lists in one question.
+/// The maximum number of list fields in one GraphQL query.
 const FIELDS_MAX: usize = 8;
 /// The longest query, in bytes. Its arguments are copied for each list.
 const QUESTION_BYTES_MAX: usize = 16 << 10;
@@ -55,7 +55,7 @@ struct Question {
     operation: Option<String>,
 }
 
-/// What one field asks for.
+/// The arguments and grouping of one list field.
 struct Wanted {
     database: Option<String>,
     hours: RangeInclusive<Hour>,
@@ -75,7 +75,7 @@ pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
             Ok(fields) => fields,
             Err(error) => return Ok(refused(&error)),
         };
-        // Each node counts what it answers. One that does not hold the database has the leader report.
+        // Each node counts only the queries that it serves. A node without the database forwards to the leader.
         let mut names = fields
             .iter()
             .map(|(_, _, wanted)| wanted.database.as_deref());
@@ -149,7 +149,7 @@ pub(crate) fn fuzz(body: &[u8]) {
     }
 }
 
-/// Returns the fields of the account: for each its alias, its name, and what it asks for.
+/// Returns the alias, name and arguments of each field under `viewer.accounts`.
 fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> {
     let document = parse_query::<String>(&question.query).map_err(|error| error.to_string())?;
     let mut variables = Variables {
@@ -165,7 +165,7 @@ fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> 
         };
         let selected = match operation {
             OperationDefinition::SelectionSet(set) => set,
-            // A document with one operation can only mean that one.
+            // Skip queries that `operationName` does not select, unless the document has only one.
             OperationDefinition::Query(query)
                 if asked.is_some_and(|name| query.name.as_ref() != Some(name))
                     && document.definitions.len() > 1 =>
@@ -206,7 +206,7 @@ fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> 
     Ok(found)
 }
 
-/// Returns the fields of a selection above the groups.
+/// Returns the fields of a selection outside the lists, where directives and fragments are refused.
 fn all<'s, 'q>(set: &'s SelectionSet<'q, String>) -> Result<Vec<&'s Field<'q, String>>, String> {
     let fields = set.items.iter().map(|item| match item {
         Selection::Field(field) if field.directives.is_empty() => Ok(field),
@@ -224,7 +224,7 @@ fn all<'s, 'q>(set: &'s SelectionSet<'q, String>) -> Result<Vec<&'s Field<'q, St
 /// The values of a query's variables.
 struct Variables {
     given: Map<String, Value>,
-    /// How much they may still expand to. A long variable is copied at each use.
+    /// The remaining size budget for expanding variables, each of which is copied at every use.
     left: usize,
 }
 
@@ -257,7 +257,7 @@ fn wanted(field: &Field<'_, String>, variables: &mut Variables) -> Result<Wanted
     let mut wanted = Wanted {
         database: None,
         hours: Hour(0)..=Hour(u64::MAX),
-        // One more shows that the list is too long.
+        // One over the limit, to detect a list that is too long.
         limit: LIMIT_MAX + 1,
         order: Order::default(),
         grouping: Grouping::of(&field.selection_set),
@@ -266,7 +266,7 @@ fn wanted(field: &Field<'_, String>, variables: &mut Variables) -> Result<Wanted
     let example = example_group(list);
     for (name, argument) in &field.arguments {
         match (name.as_str(), plain(argument, variables)?, &example) {
-            // A list that is always empty meets every argument.
+            // Ignore null arguments, and all arguments of unknown lists, which are always empty.
             (_, _, None) | ("limit" | "orderBy" | "filter", Value::Null, _) => {}
             ("limit", limit, _) => {
                 let wrong = || format!("the limit of {list} must be a whole number, 0 or more");
@@ -292,7 +292,7 @@ fn wanted(field: &Field<'_, String>, variables: &mut Variables) -> Result<Wanted
     Ok(wanted)
 }
 
-/// Returns a group with all figures of a list, or `None` if the list is not one of D1's.
+/// Returns a group with all metrics of a list, or `None` if the list is not one of D1's.
 fn example_group(list: &str) -> Option<Value> {
     let database = DatabaseId::CATALOGUE;
     match list {
@@ -327,7 +327,7 @@ fn plain(argument: &Argument<'_, String>, variables: &mut Variables) -> Result<V
     })
 }
 
-/// Applies the conditions of a filter, also those within `AND`. A moment counts as the hour that contains it.
+/// Applies the conditions of a filter, also those within `AND`. A timestamp counts as the hour that contains it.
 fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
     if let Value::Array(all) = filter {
         return all.iter().try_for_each(|one| narrow(wanted, one));
@@ -371,11 +371,11 @@ fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// A moment or a day, in hours.
+/// The range of hours that a timestamp or a date covers.
 struct Span {
     first: Hour,
     last: Hour,
-    /// It begins exactly with its first hour.
+    /// The span starts exactly on the hour.
     begins: bool,
 }
 
@@ -398,7 +398,7 @@ fn span(text: &str) -> Result<Span, String> {
     })
 }
 
-/// Returns the size of the database that the filter names. Only the present one is known.
+/// Returns the size of the database that the filter names. Only the current size is available.
 async fn sizes(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
@@ -449,7 +449,7 @@ fn of_whom(
 ) -> Option<Option<DatabaseId>> {
     match &wanted.database {
         None => Some(None),
-        // The callers leave out what the token may not read.
+        // No rights check here: the calling functions filter out what the token may not read.
         Some(name) if gateway.directory.is_needed() => gateway.names.resolve(name).map(Some),
         Some(name) => caller.resolve(name, options).map(Some),
     }
@@ -553,8 +553,7 @@ fn refused(error: &str) -> Response {
 mod tests {
     use super::*;
 
-    /// Each use of a variable is a copy of it: within the bound on a question, a long one that is used often would
-    /// take half a gigabyte.
+    /// A variable is copied at each use, so a query within the size limit could otherwise expand to half a gigabyte.
     #[test]
     fn a_long_variable_that_is_used_often_is_refused() {
         let fields = |uses: usize, length: usize| {

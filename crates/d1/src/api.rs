@@ -55,7 +55,7 @@ impl Api for D1Gateway {
     fn router(self: Arc<Self>) -> Router {
         let router = router_of(entries(), &self);
         let own = with_fallbacks(router.clone(), &self.gateway);
-        // Turso describes its Platform API itself.
+        // The Platform API is not in `openapi.json` either, since Turso documents it.
         router.merge(platform::routes(&self, &own))
     }
 

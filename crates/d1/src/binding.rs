@@ -8,9 +8,9 @@
 //!
 //! - Without it, the leader answers, and no token comes back.
 //! - `first-unconstrained`, `first-primary` and a bookmark mean the same as in the REST API's `x-d1-bookmark`.
-//! - Any other value must not fail the query. The binding keeps whichever token sorts last, so it may send that value
-//!   for ever. The leader answers each time, since it has the newest state. A bookmark that is not in the database's
-//!   history is still refused, because what it promises is lost.
+//! - Any other value must not fail the query. The binding keeps whichever token sorts last, so it may send that value for ever. The
+//!   leader answers each time, since it has the newest state. A bookmark that is not in the database's history is still refused,
+//!   because the state that it names is lost.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -107,7 +107,7 @@ fn contract(from: &HeaderMap) -> Option<ReadContract> {
     Some(understood.unwrap_or(ReadContract::FirstPrimary))
 }
 
-/// The shape that the query string asks for. `NONE` is what `run()` sends, whose rows programs read.
+/// Returns the row shape in the query string. The binding's `run()` sends `NONE`, but programs still read its rows.
 fn rows(uri: &Uri) -> RowShape {
     let mut pairs = uri.query().unwrap_or_default().split('&');
     if pairs.any(|pair| pair == "resultsFormat=ROWS_AND_COLUMNS") {

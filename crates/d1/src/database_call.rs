@@ -40,7 +40,7 @@ impl<'r> DatabaseCall<'r> {
         Self::read_by(RequestOptions::read, gateway, caller, path, head, body).await
     }
 
-    /// Reads a request that goes through a whole database. Its default deadline is the longest there is.
+    /// Reads a request that processes a whole database. Its deadline defaults to the maximum.
     pub(crate) async fn read_long(
         gateway: &'r D1Gateway,
         caller: &'r Caller<'r>,
@@ -52,7 +52,7 @@ impl<'r> DatabaseCall<'r> {
         Self::read_by(options, gateway, caller, path, head, body).await
     }
 
-    /// Like [`Self::read_long`], for work that the leader ends if it stands still. Only the request can limit its whole time.
+    /// Like [`Self::read_long`], for work that the leader aborts if it stalls. Only the client can limit its total time.
     pub(crate) async fn read_open_ended(
         gateway: &'r D1Gateway,
         caller: &'r Caller<'r>,
@@ -101,7 +101,7 @@ impl<'r> DatabaseCall<'r> {
         self.caller.resolved(&self.database, options)
     }
 
-    /// Describes the database, as this node knows it.
+    /// Returns this node's information about the database.
     pub(crate) async fn info(
         &self,
         options: &RequestOptions,

@@ -1,8 +1,8 @@
 //! Creates, finds, lists, changes and deletes databases.
 //!
-//! The leader of the database's cell answers these requests, and the home's leader answers lists. If the leader cannot be
-//! reached, a node answers reads from its own catalogue, but lists only if that has all databases. A read that asks
-//! to be linearizable fails instead.
+//! The leader of the database's cell answers these requests, and the home cell's leader answers lists. If the leader cannot be
+//! reached, a node answers reads from its own catalogue, but lists only if the catalogue has all databases. A read that asks to be
+//! linearizable fails instead.
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request};
@@ -34,7 +34,7 @@ use super::once::{Asked, once};
 use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
 
-/// The code of the warning that a deletion may be final.
+/// The code of the warning that a deletion may be irreversible.
 const WITHOUT_HISTORY: u32 = 7910;
 /// The code of the warning that an undeleted database may lack its last writes.
 const MAY_LACK_WRITES: u32 = 7911;
@@ -106,12 +106,12 @@ pub(crate) fn check_own_cell(
     let Some(cell) = wanted.filter(|cell| *cell != gateway.directory.own()) else {
         return Ok(());
     };
-    // A voter whose cell has yet to join knows no other cell.
+    // Check readiness first: until its cell has joined the cluster, a voter has no list of other cells.
     gateway.health.ready()?;
     Err(refusal_of(gateway, create, cell))
 }
 
-/// Says why the cell that a request names does not take a new database.
+/// Returns the error that explains why the requested cell does not accept a new database.
 fn refusal_of(gateway: &D1Gateway, create: &CreateDatabase, cell: CellId) -> Failure {
     let wanted = Destination {
         region: None,
@@ -139,7 +139,7 @@ pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request
         let call = &call;
         let work = |options: RequestOptions| async move {
             let known = caller.resolve(&call.database, &options);
-            // A leader that ran 0.2.0 may have deleted the database. It kept no answer, but the node knows the request id.
+            // This may retry a deletion by a 0.2.0 leader, which stored the request id but no answer.
             let gone = || {
                 call.database
                     .parse()
@@ -162,7 +162,7 @@ pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request
     gateway.answer(caller, &head, work).await
 }
 
-/// Builds the answer to a deletion. D1's has no result, so the warning is among its messages.
+/// Builds the response to a deletion. In D1's API it has no result, so a warning goes in `messages`.
 pub(super) fn deleted(lacks_last_state: bool) -> Response {
     if !lacks_last_state {
         return envelope::success(&(), None);
@@ -245,7 +245,7 @@ pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -
             .at_leader(&head, &body, Effect::Reads, &half, confirmed);
         match asked.await {
             Err(failure) if failure.kind.retryable() && may_describe(call) => {
-                // The leader's catalogue may have a database that this node's lacks.
+                // If the local lookup fails too, return the first error: this node's catalogue may be stale.
                 let answer = describe(call.options).await.map_err(|_| failure.clone())?;
                 warn!(%failure, "looking into this node's own catalogue");
                 Ok(answer)
@@ -256,7 +256,7 @@ pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -
     gateway.answer(caller, &head, work).await
 }
 
-/// Whether this node may answer in place of a leader. A node of another cell would take the answer for the leader's.
+/// Whether this node may fall back on its own catalogue. Not for another cell, which would mistake it for the leader's.
 fn may_describe(call: &DatabaseCall<'_>) -> bool {
     let is_held = || call.gateway.names.resolve(&call.database).is_some();
     call.options.freshness != Freshness::Linearizable
@@ -281,7 +281,7 @@ fn shown(database: &impl Serialize, uri: &Uri) -> Value {
     whole
 }
 
-/// The numbers are read as text, so that we word the refusal of a bad one.
+/// The numbers are kept as text, so that an invalid one gets our own error message.
 #[derive(Deserialize)]
 pub(crate) struct ListQuery {
     name: Option<String>,

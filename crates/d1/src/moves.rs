@@ -17,7 +17,7 @@ use super::once::{Asked, once};
 use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
 
-/// A destination is short, and a tree of JSON takes many times its bytes.
+/// The body limit is small: a destination is short, and parsed JSON takes many times the size of its text.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
 pub(crate) async fn start(gateway: Shared, path: DatabasePath, request: Request) -> Response {

@@ -1,4 +1,4 @@
-//! Gives the retry of an operation on a whole database its first answer.
+//! Makes operations on whole databases idempotent: a retry gets the stored answer of the first attempt.
 
 use axum::response::Response;
 use tidemark_gateway::access::Caller;
@@ -9,12 +9,12 @@ use tidemark_protocol::{Failure, RequestId, headers};
 use super::databases::{deleted, described};
 use super::time_travel::restored;
 
-/// What a request asks for, with the name or UUID of the database.
+/// The operation that a request asks for, with the name or UUID of the database.
 #[derive(Clone, Copy)]
 pub(crate) enum Asked<'r> {
-    /// It creates or branches a database of this name.
+    /// Create a database or a branch with this name.
     Create(&'r str),
-    /// It undeletes a database, under this name if the request tells which.
+    /// Undelete a database, under this name if the request gives one.
     Undelete(Option<&'r str>),
     Edit(&'r str),
     Delete(&'r str),
@@ -40,14 +40,14 @@ pub(crate) async fn once<A: From<Response>>(
         Err(failure) => failure,
         done => return done,
     };
-    // Another try may have come first since the look-up, or a move may have brought its answer here.
+    // Look again: a concurrent attempt may have succeeded, or its answer may have arrived with a moved database.
     match caller.first_answer(request).await {
         Ok(Some(first)) => answer_again(asked, first).map(A::from),
         Ok(None) | Err(_) => Err(failure),
     }
 }
 
-/// Fails if the first answer is that of a different request.
+/// Replays the stored answer. Fails if the request id was first used for a different request.
 fn answer_again(asked: Asked<'_>, first: FirstAnswer) -> Result<Response, Failure> {
     let is_meant =
         |database: &str| database == first.name || database.parse().ok() == Some(first.uuid);

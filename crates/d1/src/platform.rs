@@ -33,7 +33,7 @@ use tower::ServiceExt as _;
 use crate::api::D1Gateway;
 
 const GROUP: &str = "default";
-/// The first parts of the paths that belong to this API.
+/// The path prefixes of the Platform API.
 const PATHS: [&str; 7] = [
     "/v1/organizations",
     "/v1/databases",
@@ -43,7 +43,7 @@ const PATHS: [&str; 7] = [
     "/v1/current-user",
     "/v2/organizations",
 ];
-/// These headers pass on to the node's own routes.
+/// The headers that are copied to the internal requests.
 const PASSED: [HeaderName; 5] = [
     AUTHORIZATION,
     HOST,
@@ -220,7 +220,7 @@ impl Call<'_> {
         Some(value.into_owned())
     }
 
-    /// Reads the body as JSON, whatever type the request says that it has. A missing body has no properties.
+    /// Parses the body as JSON, regardless of its content type. An empty body counts as `{}`.
     fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         match self.body.trim_ascii() {
             b"" | b"null" => tidemark_protocol::d1::parsed(b"{}"),

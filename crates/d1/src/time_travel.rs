@@ -30,7 +30,7 @@ use crate::database_call::DatabaseCall;
 const HISTORY_LIMIT_DEFAULT: u64 = 20;
 const HISTORY_LIMIT_MAX: u64 = 1000;
 
-/// Names a state, in the query string or in a body. It is read as text, so that we word the refusals.
+/// Parameters that select a past state. They are kept as text, so that invalid ones get our own error messages.
 #[derive(Deserialize)]
 struct Parameters {
     timestamp: Option<String>,
@@ -45,7 +45,7 @@ struct Named {
     bookmark: String,
 }
 
-/// The fields are D1's.
+/// The response to a restore, with D1's fields.
 #[derive(Serialize)]
 struct Done {
     bookmark: String,
@@ -136,7 +136,7 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
     gateway.answer(caller, &head, work).await
 }
 
-/// Brings a database back to what it was, as one more write.
+/// Restores a past state of a database, as a new write.
 pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     restore_with(gateway, path, request, false).await
 }
@@ -273,7 +273,7 @@ async fn undelete_here(
         };
         caller.check_not_refused()?;
         if cell.is_none() {
-            // A database that exists gets its refusal from its own cell.
+            // If the database is not deleted, route to its cell, which refuses the request.
             cell = call
                 .route()
                 .listing(options.deadline)
@@ -306,8 +306,8 @@ async fn undelete_here(
     Ok(described(undeleted?).into())
 }
 
-/// Fails if a database that this cell cannot undelete may have been deleted in another. The home hears of a move or a deletion only
-/// after the client, and may do so at any moment.
+/// Fails if a database that this cell cannot undelete may have been deleted in another cell. The home cell is notified of moves and
+/// deletions asynchronously, so its registry may be stale or change at any time.
 async fn check_home_has_heard(
     call: &DatabaseCall<'_>,
     database: Option<DatabaseId>,

@@ -1,14 +1,14 @@
-//! What a node remembers of the databases that it was asked for.
+//! A node's cache of the cell, name and UUID of recently requested databases.
 
 use std::collections::HashMap;
 
 use tidemark_protocol::DatabaseId;
 use tidemark_protocol::placement::CellId;
 
-/// Entries of one generation, up to about 250 bytes each.
+/// The most entries in one cache generation. Each takes up to about 250 bytes.
 const GENERATION_MAX: usize = 16 << 10;
 
-/// The two texts by which a token can grant rights on a database.
+/// A database's UUID and name. A token can grant rights by either.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Names {
     pub uuid: DatabaseId,
@@ -21,7 +21,8 @@ pub(crate) struct Place {
     pub(crate) names: Option<Box<Names>>,
 }
 
-/// Places by name or UUID, in two generations. An entry that is used joins the young one. When that is full, the old one goes.
+/// Database locations by name or UUID, in two generations. A hit moves an entry to the young generation. When that is full, the old
+/// one is evicted.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     young: HashMap<Box<str>, Place>,
@@ -36,7 +37,7 @@ impl Cache {
         self.young.get_mut(key)
     }
 
-    /// Keeps the names on record unless there are new ones.
+    /// Caches the cell of a database. If `names` is `None`, the cached names are kept.
     pub(crate) fn note(&mut self, key: &str, cell: CellId, names: Option<Names>) {
         let names = names.map(Box::new);
         match self.get(key) {

@@ -30,7 +30,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// What one node knows of the cells of its cluster.
+/// One node's view of the cluster: its cells, their leaders, and the locations of databases.
 #[derive(Debug)]
 pub struct Directory {
     client: PeerClient,
@@ -47,7 +47,7 @@ pub struct Directory {
 
 #[derive(Debug, Default)]
 struct Hints {
-    /// The voter that is asked next.
+    /// The URL of the presumed leader, which gets the next request.
     leader: Option<String>,
     seeds: Vec<String>,
     missed: Option<probe::Missed>,
@@ -76,7 +76,7 @@ impl Directory {
         })
     }
 
-    /// Returns the secrets with which this node proves that it is one.
+    /// Returns the cluster secrets with which this node authenticates to other nodes.
     pub fn secret(&self) -> &ClusterSecret {
         self.client.secret()
     }
@@ -120,7 +120,7 @@ impl Directory {
         state() == Some(CellState::Removed)
     }
 
-    /// Makes this node take itself for the home and know no other voter, whatever the list says.
+    /// Restricts requests to this node, which acts as the home cell. The voters in the list of cells are ignored.
     pub fn isolate(&self, own_url: String) {
         self.only_url.get_or_init(|| own_url);
     }
@@ -161,7 +161,7 @@ impl Directory {
         urls
     }
 
-    /// Notes that `url` does not serve. Next comes the leader that its answer names, or else the next voter.
+    /// Stops treating `url` as the cell's leader. Switches to the leader named in `answer`, or else to the next voter.
     pub fn pass_over(&self, cell: CellId, url: &str, answer: Option<&HeaderMap>) {
         let named = answer.and_then(|answer| self.named_leader(cell, answer));
         let urls = self.urls(cell);
@@ -230,7 +230,7 @@ impl Directory {
             let sent = tokio::select! {
                 biased;
                 sent = sent => sent,
-                // The answer to a long poll is meant to be late.
+                // Retry if the leader changes, except in the long poll for settings, which is slow by design.
                 () = Box::pin(self.replaced(cell, &url)), if !path.starts_with(SETTINGS_PATH) => continue,
             };
             match sent {

@@ -1,4 +1,4 @@
-//! How any node finds the leader of a cell, and the cell of a database. All that a [`Directory`] remembers is only a hint.
+//! How any node finds the leader of a cell, and the cell of a database. All that a [`Directory`] caches is only a hint.
 
 mod cache;
 mod directory;

@@ -1,4 +1,4 @@
-//! What a leader tells other cells and replicas about the cluster and about a name, as JSON.
+//! A leader's JSON responses to other cells and replicas: cluster settings and database lookups.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::catalogue::{EpochEnd, Origin};
@@ -11,12 +11,12 @@ pub const SETTINGS_PATH: &str = "/tidemark/v1/settings";
 /// `GET` of a name or UUID below this path gives its [`Whereabouts`].
 pub const NAMES_PATH: &str = "/tidemark/v1/names";
 
-/// What every node must know, whether or not it has a catalogue.
+/// The settings that every node needs, even a node without a catalogue.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterSettings {
-    /// Differs whenever the settings do. It can stand in a URL.
+    /// Changes whenever the settings do. URL-safe.
     pub version: String,
-    /// The state of the answering cell's catalogue that has them.
+    /// The position of the responding cell's catalogue at which these settings were read.
     pub position: Position,
     pub bookmark_key: BookmarkKey,
     /// The region of the answering cell's first leader.
@@ -41,12 +41,12 @@ pub struct Listing {
     pub catalogue: Position,
 }
 
-/// What one cell knows of a name or UUID.
+/// One cell's response to a lookup of a database by name or UUID.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Whereabouts {
     Here(Box<Listing>),
-    /// The registry, or the record of a move, names this cell.
+    /// A redirect to the cell that the registry, or the record of a move, lists for the database.
     Elsewhere(CellId),
     Unknown,
 }

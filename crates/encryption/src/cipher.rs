@@ -7,17 +7,17 @@ use aes::cipher::{Array, BlockCipherDecrypt, BlockCipherEncrypt, KeyInit};
 
 use crate::DataKey;
 
-/// What AES encrypts at once. A changed byte changes its whole block, and no other.
+/// The AES block size. A changed byte changes its whole block, and no other.
 pub(crate) const BLOCK: usize = 16;
-/// The bytes that share a tweak.
+/// The XTS sector size: the number of bytes that share a tweak.
 pub(crate) const SECTOR: usize = 512;
-/// A whole page, so that a database's pages stay aligned with those of the file system.
+/// The file header's size. It is a whole page, so that database pages stay aligned with those of the file system.
 pub(crate) const HEADER: usize = 4096;
 
 pub(crate) const MAGIC: [u8; 8] = *b"TMENC\0\0\x01";
-/// The header says everything twice, so that a flipped bit does not cost the whole file.
+/// The size of one of the header's two identical copies. With two, a flipped bit does not lose the whole file.
 const COPY: usize = HEADER / 2;
-/// The number of the sector whose tweak proves a header. No file is that long.
+/// The sector number used to compute the header's key check value. No file is long enough to reach it.
 const PROOF_SECTOR: u64 = u64::MAX;
 
 /// Makes the tweaks of one file differ from those of all others. It is not secret.
@@ -37,7 +37,7 @@ impl Cipher {
         Self { content, tweaks }
     }
 
-    /// Encrypts whole blocks, of which the first begins the sector with this number.
+    /// Encrypts whole blocks in place. `bytes` starts at the beginning of sector `first`.
     pub(crate) fn encrypt(&self, nonce: Nonce, first: u64, bytes: &mut [u8]) {
         for (index, sector) in (0..).zip(bytes.chunks_mut(SECTOR)) {
             let (masks, blocks) = (self.masks(nonce, first + index), sector.as_chunks_mut().0);
@@ -65,7 +65,7 @@ impl Cipher {
         }
     }
 
-    /// Returns what each block of a sector is masked with. Each is twice the one before, in the field that XTS prescribes.
+    /// Returns the XTS mask of each block of a sector. Each is twice the previous one, in GF(2^128).
     fn masks(&self, nonce: Nonce, sector: u64) -> [u128; SECTOR / BLOCK] {
         let mut tweak = (nonce.0 ^ u128::from(sector)).to_le_bytes().into();
         self.tweaks.encrypt_block(&mut tweak);
@@ -76,7 +76,7 @@ impl Cipher {
         })
     }
 
-    /// Returns a block that only this key gives for this nonce.
+    /// Returns the key check value: a block that only this key produces for `nonce`.
     pub(crate) fn proof(&self, nonce: Nonce) -> [u8; BLOCK] {
         let mut proof = [0; BLOCK];
         self.encrypt(nonce, PROOF_SECTOR, &mut proof);
@@ -103,7 +103,7 @@ impl Cipher {
     }
 }
 
-/// Whether some key has written this header. Its checksum tells another key's from a damaged one.
+/// Whether the header's checksum is valid, for any key. This distinguishes a wrong key from a corrupt header.
 pub(crate) fn is_intact(header: &[u8; HEADER]) -> bool {
     header.chunks(COPY).any(|copy| {
         let (fields, rest) = copy.split_at(MAGIC.len() + 2 * BLOCK);

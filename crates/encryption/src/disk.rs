@@ -15,9 +15,9 @@ use crate::cipher::{Cipher, MAGIC, Nonce};
 use crate::file::{EncryptedFile, Shared, content_size};
 use crate::keys::random;
 
-/// These are read without the key, and have nothing of a database.
+/// The files that stay unencrypted. They are read without the key, and contain no database content.
 const PLAIN: [&str; 4] = [IDENTITY, LISTEN, LOCK, RESERVE];
-/// [`find_encrypted_file`] looks at so many files at most.
+/// The maximum number of files that [`find_encrypted_file`] inspects.
 const SAMPLE: usize = 16;
 
 /// Encrypts all that is written through it. A process must have only one for a directory that it writes to.
@@ -30,11 +30,11 @@ pub struct EncryptedDisk {
 }
 
 struct OpenFiles {
-    /// By device and inode, because a file may be renamed while it is open.
+    /// The state of each open file, keyed by device and inode, because a file may be renamed while it is open.
     shared: HashMap<(u64, u64), Weak<Shared>>,
-    /// Closed files are forgotten when there are this many entries.
+    /// Entries of closed files are removed when `shared` reaches this size.
     sweep_at: usize,
-    /// It begins at random, and counts in the half that the numbers of sectors leave alone.
+    /// The last nonce issued. It starts at random and counts in the upper 64 bits, as sector numbers use the lower 64.
     last_nonce: u128,
 }
 
@@ -53,7 +53,7 @@ impl EncryptedDisk {
         DiskPath::new(Arc::new(disk), path.to_path_buf())
     }
 
-    /// Returns `None` for a directory.
+    /// Wraps an open file so that it is encrypted. Returns `None` for a directory.
     fn encrypting(&self, file: &Arc<dyn OpenFile>) -> io::Result<Option<EncryptedFile>> {
         let seen = file.system_file().metadata()?;
         if !seen.is_file() {
@@ -86,16 +86,16 @@ pub(crate) fn stays_plain(path: &Path) -> bool {
     name.is_some_and(|name| PLAIN.contains(&name.strip_suffix(".new").unwrap_or(name)))
 }
 
-/// Whether some key has encrypted this file, which is on a plain disk. The header's second copy does not count, because a plain file
-/// has bytes there that a client chose.
+/// Whether the file starts with an encryption header. `path` must be on the unencrypted disk. The header's second copy is ignored,
+/// because a plain file may have client-chosen bytes there.
 pub(crate) fn has_header(path: &DiskPath) -> io::Result<bool> {
     let mut magic = [0; MAGIC.len()];
     path.open()?.fill_at(&mut magic, 0)?;
     Ok(magic == MAGIC)
 }
 
-/// Looks at a few files in and below a folder on a plain disk, and returns one that is encrypted. It passes over what it cannot
-/// read, and over the spool, whose bytes clients choose. This keeps encrypted files that have lost their key from being taken for damaged ones.
+/// Samples a few files under `folder` on the unencrypted disk, and returns an encrypted one, so that a missing key is not mistaken
+/// for corruption. Skips unreadable files, and the spool, whose content clients choose.
 pub fn find_encrypted_file(folder: &DiskPath) -> Option<DiskPath> {
     let (mut paths, mut files) = (vec![(folder.clone(), 0)], 0);
     while let Some((path, depth)) = paths.pop().filter(|_| files < SAMPLE) {
@@ -117,7 +117,7 @@ impl Disk for EncryptedDisk {
         if stays_plain(path) {
             return self.below.open(path, mode);
         }
-        // An append rewrites the last block. An emptied file keeps its header, since a crash could pair a new one with old content.
+        // No append mode: an append rewrites the last block. No truncation: a crash could pair a new header with old content.
         let below = Mode {
             appends: false,
             truncates: false,

@@ -1,6 +1,6 @@
 //! An encrypted file: a header, the content in blocks, and one block of padding.
 //!
-//! A crash leaves of it what it would leave of a plain file, for these reasons:
+//! It has the same crash behaviour as a plain file, for these reasons:
 //!
 //! - A write changes only the blocks that it touches. A block lies within a sector of the disk, so it is old or new, and both
 //!   have the same bytes outside of the write.
@@ -21,7 +21,7 @@ use tidemark_host::{Metadata, OpenFile};
 
 use crate::cipher::{BLOCK, Cipher, HEADER, MAGIC, Nonce, SECTOR, is_intact};
 
-/// What a file with content takes besides.
+/// The extra bytes that a non-empty file takes on disk: header and padding.
 pub(crate) const OVERHEAD: u64 = (HEADER + BLOCK) as u64;
 /// Reads and writes go through a buffer of at most this size.
 const PIECE: usize = 256 << 10;
@@ -31,12 +31,12 @@ pub(crate) fn content_size(stored: u64) -> u64 {
     stored.saturating_sub(OVERHEAD)
 }
 
-/// What all handles of a file have in common.
+/// The state shared by all handles of a file.
 pub(crate) struct Shared {
-    /// Held for any change.
+    /// The lock held during any write or resize.
     changing: Mutex<()>,
-    /// The nonce, once the header was read. A write of a part of a block holds this exclusively: a read beside it could see
-    /// half of the block's new bytes, which would garble those that stay.
+    /// The nonce, once the header was read. A partial-block write holds this lock exclusively: a concurrent read could see a
+    /// half-written block, which would garble its unchanged bytes too.
     nonce: RwLock<Option<Nonce>>,
     /// The nonce that the file gets if it has no header.
     fresh: Nonce,
@@ -56,7 +56,7 @@ impl Shared {
 }
 
 pub(crate) struct EncryptedFile {
-    /// It is dropped before the handle, after which another file may get the inode.
+    /// Must be dropped before `below`: once that handle closes, another file may reuse the inode.
     shared: Arc<Shared>,
     cipher: Arc<Cipher>,
     below: Arc<dyn OpenFile>,
@@ -65,7 +65,7 @@ pub(crate) struct EncryptedFile {
 /// Proves that no other thread changes the file.
 type Changing<'f> = MutexGuard<'f, ()>;
 
-/// Returns how far `offset` lies behind the last multiple of `unit`.
+/// Returns `offset` modulo `unit`.
 fn past(offset: u64, unit: usize) -> usize {
     usize::try_from(offset % unit as u64).expect("less than the unit")
 }
@@ -89,7 +89,7 @@ impl EncryptedFile {
         if known >= needed {
             return Ok(known);
         }
-        // A read waits for no write.
+        // Only try the lock, so that a read never waits for a write.
         let lock = changing.map_or_else(|| self.shared.changing.try_lock(), |_| None);
         let length = self.metadata()?.size;
         if changing.is_some() || lock.is_some() {
@@ -108,8 +108,8 @@ impl EncryptedFile {
         Ok(*nonce)
     }
 
-    /// Whether it is plain or of another key, and not merely damaged. A file of a database's copy never counts as plain, because the
-    /// node can repair it.
+    /// Whether the file is unencrypted or encrypted with another key, as opposed to corrupt. A database's file (`is_of_copy`) never
+    /// counts as unencrypted, because the node can repair it.
     pub(crate) fn is_foreign(&self, is_of_copy: bool) -> io::Result<bool> {
         if self.nonce()?.is_some() {
             return Ok(false);
@@ -117,20 +117,20 @@ impl EncryptedFile {
         // Another handle must not be writing the header meanwhile.
         let (_changing, mut header) = (self.shared.changing.lock(), [0; HEADER]);
         let is_short = self.below.fill_at(&mut header, 0)? < HEADER && header != [0; HEADER];
-        // A node's binary formats begin with these two letters, and its texts are short.
+        // Recognise an unencrypted file: a node's binary formats begin with "TM", and its text files are short.
         let is_plain = (is_short || header.starts_with(b"TM")) && !header.starts_with(&MAGIC[..3]);
         let is_of_others = is_plain && !is_of_copy || is_intact(&header);
         Ok(is_of_others && self.cipher.read_header(&header).is_none())
     }
 
-    /// Gives the file a header, unless it has one.
+    /// Returns the file's nonce, after writing a header if the file has none.
     fn nonce_to_write(&self, _: &Changing<'_>) -> io::Result<Nonce> {
         if let Some(nonce) = self.nonce()? {
             return Ok(nonce);
         }
         let stored = self.below.metadata()?.size;
         if stored > HEADER as u64 {
-            // The content has read as zeros, and must go on doing so under the new header.
+            // Without a header the content read as zeros. Clear it, so that it still does with the new header.
             self.below.set_len(0)?;
             self.below.set_len(stored)?;
             self.below.sync_all()?;
@@ -141,7 +141,7 @@ impl EncryptedFile {
         Ok(nonce)
     }
 
-    /// Reads whole blocks from the start of a sector. Returns fewer bytes only if the file was cut meanwhile.
+    /// Reads whole blocks from the start of a sector. Returns fewer bytes only if the file was truncated meanwhile.
     fn read_blocks(&self, nonce: Nonce, into: &mut [u8], offset: u64) -> io::Result<usize> {
         let no_rewrite = self.shared.nonce.read();
         let read = self.below.fill_at(into, HEADER as u64 + offset)? / BLOCK * BLOCK;
@@ -150,7 +150,7 @@ impl EncryptedFile {
         Ok(read)
     }
 
-    /// Reads bytes that the content has.
+    /// Reads a range of any alignment that lies within the content's length.
     fn read_piece(&self, nonce: Nonce, into: &mut [u8], offset: u64) -> io::Result<usize> {
         let before = past(offset, SECTOR);
         if before == 0 && into.len().is_multiple_of(BLOCK) {
@@ -199,7 +199,7 @@ impl EncryptedFile {
         Ok(())
     }
 
-    /// Prepares a hole that ends at `offset`. The padding of a file that was cut still has old content.
+    /// Zeroes the padding before the file grows to `offset`. After a truncation, the padding still has old content.
     fn clear_padding(&self, offset: u64, changing: &Changing<'_>) -> io::Result<()> {
         let length = self.length(offset, Some(changing))?;
         let clean = (length + BLOCK as u64).next_multiple_of(BLOCK as u64);
@@ -290,7 +290,7 @@ impl OpenFile for EncryptedFile {
         self.below.try_lock()
     }
 
-    /// The header is shared too, so both files have one nonce from then on.
+    /// Cloning the blocks also clones the header, so both files then have the same nonce.
     fn try_share_blocks(&self, from: &dyn OpenFile) -> bool {
         let _changing = self.shared.changing.lock();
         let mut nonce = self.shared.nonce.write();

@@ -1,7 +1,7 @@
 //! Encrypts the files of a data directory in which no node runs.
 //!
-//! Each file is copied, synced, and renamed over the plain one. Its header tells which of the two it is, so after a crash the
-//! work goes on where it was. The caller marks the directory as partly encrypted before, and as wholly encrypted after.
+//! Each file is copied, synced, and renamed over the plain one. A header marks it as encrypted, so the work can resume after a crash.
+//! The caller marks the directory as partly encrypted before, and as wholly encrypted after.
 
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
@@ -38,7 +38,7 @@ pub struct PlainFiles {
     largest: u64,
 }
 
-/// A file up to this size is refused if it reads as keys, wherever it lies.
+/// Files up to this size are checked for being a key file, in any folder. Key files are refused.
 const KEY_FILE_BYTES_MAX: u64 = 4000;
 /// The suffix of a copy that is being written.
 const UNFINISHED: &str = ".encrypting";
@@ -49,7 +49,7 @@ fn at(path: &DiskPath) -> impl FnOnce(io::Error) -> InPlaceError {
 }
 
 impl PlainFiles {
-    /// Lists them, and changes nothing but to remove unfinished copies. `root` is on the plain disk.
+    /// Lists the unencrypted files. The only change is to remove unfinished copies. `root` is on the plain disk.
     ///
     /// A name that no node writes is refused. If it is the operator's key, it must not be encrypted. If it is a node's file
     /// after all, it must not be left out.
@@ -69,13 +69,13 @@ impl PlainFiles {
         }
     }
 
-    /// `checked` is the folder's name for [`is_own`]. Those further down have the files of one database or cell, and have none.
+    /// Adds a folder recursively. `checked` is its name for [`is_own`], or `None` for the deeper folders of a database or cell.
     fn add_folder(&mut self, folder: &DiskPath, checked: Option<&str>) -> Result<(), InPlaceError> {
         self.folders.push(folder.clone());
         let real = folder.canonicalize().map_err(at(folder))?;
         for path in folder.list().map_err(at(folder))? {
             let (name, is_top) = (path.name(), checked == Some(""));
-            // Every start empties the spool, whose files are the only ones that begin with what a client chose.
+            // Skip the spool: every start empties it, and only its files begin with client-chosen bytes.
             if name.starts_with('.') || name == "lost+found" || is_top && name == SPOOL {
                 continue;
             }
@@ -118,8 +118,8 @@ impl PlainFiles {
         self.files.len()
     }
 
-    /// Encrypts them durably, with the disk of `encrypted`. It asks `goes_on` before each file, and returns `false` if that
-    /// has stopped it.
+    /// Durably encrypts the files through the disk of `encrypted`. Calls `goes_on` before each file, and stops and returns `false` if
+    /// the callback does.
     pub fn encrypt(
         self,
         encrypted: &DiskPath,

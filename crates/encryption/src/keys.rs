@@ -28,7 +28,7 @@ pub fn parse_keys(text: &str) -> Result<Vec<[u8; KEY_BYTES]>, String> {
     }
 }
 
-/// The key that encrypts the files of one directory. It is drawn once, and never changes.
+/// The key that encrypts the files of one directory. It is generated once, and never changes.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("DataKey(..)")]
 pub struct DataKey([u8; DATA_KEY_BYTES]);
@@ -38,7 +38,7 @@ impl DataKey {
         Self(random())
     }
 
-    /// For a simulation, which must replay.
+    /// Builds a fixed key, for deterministic simulations.
     pub fn from_bytes(bytes: [u8; DATA_KEY_BYTES]) -> Self {
         Self(bytes)
     }
@@ -54,7 +54,7 @@ impl DataKey {
 pub struct WrappedKey(pub String);
 
 impl WrappedKey {
-    /// Returns the fingerprint of the key that unwraps it.
+    /// Returns the fingerprint of the operator's key that unwraps this data key.
     pub fn fingerprint(&self) -> &str {
         self.0.split(':').next().unwrap_or_default()
     }
@@ -106,7 +106,7 @@ impl NodeKeys {
         WrappedKey(parts.concat())
     }
 
-    /// Tries every key, so that a damaged fingerprint loses nothing.
+    /// Decrypts a data key. Tries every key, so that it succeeds even if the fingerprint is corrupt.
     pub fn unwrap_key(&self, wrapped: &WrappedKey) -> Result<DataKey, UnwrapError> {
         let sealed = wrapped.0.split_once(':').and_then(|it| from_hex(it.1));
         let sealed: [u8; WRAPPED_BYTES] = sealed.ok_or(UnwrapError::Damaged)?;

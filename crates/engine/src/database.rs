@@ -95,13 +95,13 @@ impl Database {
         self.shared.has_dirty_pages()
     }
 
-    /// Describes the first page that did not have its known hash. After that, these files answer no statement.
+    /// Describes the first page that failed its hash check. Once there is one, all statements on these files fail.
     pub fn damage(&self) -> Option<&str> {
         self.shared.known.damage()
     }
 
-    /// Sets the branch view: readers see these pages, at this position, while the files are empty. The caller has verified
-    /// their checksum.
+    /// Sets the branch view: while a branch's files are still empty, readers see `pages` at `position`. The caller has verified the
+    /// pages' checksum.
     pub fn show(&self, position: Position, pages: Arc<dyn StatePages>) {
         drop(self.shared.show(BranchView { position, pages }));
     }
@@ -171,7 +171,7 @@ impl Database {
         Snapshot::take(&self.shared)
     }
 
-    /// Bytes of the acknowledged state.
+    /// Returns the size of the committed state in bytes.
     pub fn file_size(&self) -> u64 {
         u64::from(self.shared.pages()) * PAGE_SIZE as u64
     }
@@ -250,7 +250,7 @@ pub(crate) fn read_on<S: ResultSink>(
     (ran, ended.and_then(|()| sql.reset_settings()))
 }
 
-/// Runs the statements in the reader's current transaction, if it has one. `stays_open` says that it stays open afterwards.
+/// Runs the statements in the reader's transaction, if any. With `stays_open`, that transaction continues afterwards.
 pub(crate) fn run_on<S: ResultSink>(
     reader: &mut Reader,
     shared: &Shared,
@@ -270,7 +270,7 @@ pub(crate) fn run_on<S: ResultSink>(
         stays_open,
         ..RunOptions::new(Access::Read, Rules::Request, control)
     };
-    // Other work waits for the thread of a read with a step budget or a brief permit.
+    // A read with a step limit or a brief permit runs on a thread that other work is waiting for.
     let is_awaited = control.steps_max.is_some() || permit.is_some_and(|permit| permit.is_brief);
     sql.connection().set_urgent(is_awaited);
     if let Some(permit) = permit {
@@ -285,7 +285,7 @@ pub(crate) fn run_on<S: ResultSink>(
         sql.connection().cancel_on(None);
         sql.connection().take_turns(None);
     }
-    // Some of SQLite's modules go on after a page could not be read.
+    // Check even after a success: some SQLite modules ignore a failed page read.
     if shared.is_damaged()
         && let Some(damage) = shared.known.error()
     {
@@ -305,7 +305,7 @@ pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) ->
             steps_max: control.steps_max.unwrap_or_default(),
         },
         RunError::Deadline => ReadError::Deadline,
-        // The database became unidentified meanwhile, so it has no snapshot.
+        // The database's position became unknown during the read, so no snapshot could be taken.
         RunError::Storage(_) if shared.position().is_none() => shared.unreadable(),
         RunError::Storage(error) => error.into(),
     }

@@ -1,4 +1,4 @@
-//! The engine's errors. Each operation has its own enum, and [`EngineError`] covers failures of the machine.
+//! The engine's errors. Each operation has its own enum, and [`EngineError`] covers storage and internal failures.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use tidemark_protocol::{
 
 use crate::ffi::Code;
 
-/// The machine failed: a file, SQLite's own machinery, or an assumption of ours.
+/// A failure that the request did not cause: an I/O error, an internal SQLite error, or a broken invariant.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EngineError {
@@ -25,7 +25,7 @@ pub enum EngineError {
     #[error("sqlite failed to {doing}: {message}")]
     Sqlite {
         doing: &'static str,
-        /// Its message with the code, as in [`SqlError`].
+        /// SQLite's message and code, formatted as in [`SqlError`].
         message: String,
         /// SQLite's extended result code.
         code: i32,
@@ -76,9 +76,9 @@ pub struct SqlError {
     pub message: String,
     /// SQLite's extended code by name, such as `SQLITE_CONSTRAINT_UNIQUE`.
     pub code: &'static str,
-    /// The index of the failed statement, counted over all texts of the request.
+    /// The index of the failed statement, counted across all SQL strings of the request.
     pub statement: usize,
-    /// The index of the failed text. It is `None` if the request failed as a whole.
+    /// The index of the SQL string that failed, or `None` if the request failed as a whole.
     pub text: Option<usize>,
     /// The state of the client's connection after the failure, if the client has one.
     pub connection: Option<Box<ConnectionState>>,
@@ -95,8 +95,8 @@ impl From<SqlError> for Failure {
 }
 
 impl SqlError {
-    /// Whether SQLite's code blames the file and not the statement. A corrupt virtual table does not count, because statements
-    /// alone can make its content inconsistent.
+    /// Whether SQLite's code indicates a corrupt or unreadable file. A corrupt virtual table does not count, because statements alone
+    /// can make its content inconsistent.
     pub fn blames_the_file(&self) -> bool {
         self.code != "SQLITE_CORRUPT_VTAB"
             && ["SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_IOERR"]
@@ -109,7 +109,7 @@ impl SqlError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// Some statement would write. Give the request to the owner.
+    /// A statement would write, so the request must run on the owner connection.
     #[error("statement {statement} writes")]
     NotReadOnly {
         /// The number of the statement, from 0.
@@ -123,7 +123,7 @@ pub enum ReadError {
     Budget { steps_max: u64 },
     #[error("the deadline passed while statements were running")]
     Deadline,
-    /// No reader became free by the deadline, or the node has no room for a read that waits. Begins with D1's words, which programs know.
+    /// No reader became free by the deadline, or the read queue is full. Starts with D1's message, which clients match on.
     #[error(
         "D1 DB is overloaded. Requests queued for too long. All {readers_max} readers of the database were busy \
          for as long as the read could wait"
@@ -136,7 +136,7 @@ pub enum ReadError {
     Storage(#[from] EngineError),
 }
 
-/// A schema that cannot be written as text.
+/// Why a schema cannot be exported as SQL.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {
@@ -147,7 +147,7 @@ pub enum PlanError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExportError {
-    /// It holds what cannot be written as text, or not what was asked for.
+    /// The schema cannot be exported as requested.
     #[error(transparent)]
     Plan(#[from] PlanError),
     #[error("nobody wants the rest of the export")]
@@ -173,17 +173,17 @@ pub enum ExecuteError {
     /// The transaction changed more pages than a record can hold.
     #[error("transaction of {bytes} bytes or more exceeds the limit of {max}")]
     TooLarge {
-        /// Bytes it had when it was stopped.
+        /// The size of the transaction when it was aborted.
         bytes: usize,
         max: usize,
     },
     /// The owner's [`Admission`](crate::Admission) refused the transaction.
     #[error(transparent)]
     Refused(Failure),
-    /// Too much awaits acknowledgement. Try later.
+    /// Too many bytes of transactions are waiting to commit. Retry later.
     #[error("{bytes} bytes of transactions await acknowledgement, the limit is {max}")]
     Backlog { bytes: usize, max: usize },
-    /// The transaction that stays open has ended, or there was none.
+    /// The interactive transaction has ended, or never began.
     #[error("no transaction is open in database {database}")]
     NotOpen { database: LocalId },
     /// The content of the files is not a known state, or a page does not have its known hash.
@@ -201,7 +201,7 @@ pub enum ApplyError {
     Base {
         database: LocalId,
         base: Position,
-        /// Where the database, or the transaction before it, stands.
+        /// The position of the database, or the position after the previous transaction of the batch.
         current: Position,
     },
     /// This copy has diverged.
@@ -209,15 +209,15 @@ pub enum ApplyError {
     Checksum {
         database: LocalId,
         next: Position,
-        /// What its pages give on this copy.
+        /// The checksum that results from applying the transaction to the local copy.
         computed: StateChecksum,
     },
     #[error("transaction belongs to database {got}, this is {expected}")]
     Foreign { got: LocalId, expected: LocalId },
-    /// Transactions of this node await acknowledgement: acknowledge or discard them first.
+    /// Locally executed transactions are still uncommitted. Acknowledge or discard them first.
     #[error("{count} transactions of database {database} await acknowledgement")]
     Pending { database: LocalId, count: usize },
-    /// The machine failed, or the content of the files is not a known state.
+    /// Storage failed, or the files match no known position.
     #[error(transparent)]
     Storage(#[from] EngineError),
 }
@@ -226,7 +226,7 @@ pub enum ApplyError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebuildError {
-    /// The pages written do not give the content that was promised.
+    /// The written pages do not have the expected checksum.
     #[error("rebuilt pages give checksum {computed}, expected {target}")]
     Checksum {
         computed: StateChecksum,

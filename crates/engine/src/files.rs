@@ -29,7 +29,7 @@ pub(crate) const SHM: &str = "main.db-shm";
 pub(crate) const POSITIONS: &str = "positions";
 /// The stored hashes of the database file's pages.
 pub(crate) const HASHES: &str = "hashes";
-/// Says, if it is there, that the files beside it are not to be believed, and why.
+/// A marker file: if it exists, the database's files are damaged. It contains the reason.
 pub(crate) const DAMAGED: &str = "damaged";
 /// A database file under construction.
 pub(crate) const MAIN_NEW: &str = tidemark_host::data_directory::IMAGE_NEW;
@@ -69,7 +69,7 @@ pub(crate) fn remove(path: &DiskPath) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Removes SQLite's side files and the hashes: they belong to the database file they lie beside, and to no other.
+/// Removes the WAL, the WAL index and the hash file, which are valid only for the current database file.
 pub(crate) fn remove_side_files(directory: &DiskPath) -> Result<(), EngineError> {
     for name in [HASHES, WAL, SHM] {
         let path = directory.join(name);
@@ -82,13 +82,12 @@ pub(crate) fn remove_side_files(directory: &DiskPath) -> Result<(), EngineError>
     sync_directory(directory)
 }
 
-/// Closes an unlinked file on another thread. The file system frees its blocks then, which takes seconds if it discards each on
-/// the disk.
+/// Closes an unlinked file on another thread. Closing frees its blocks, which takes seconds if the file system discards (trims) each one.
 pub(crate) fn close_apart(file: DiskFile) {
     apart(move || drop(file));
 }
 
-/// Does what takes long on a thread of its own; without one it is done here.
+/// Runs `work` on a new thread. If none can be spawned, `work` is dropped here without running.
 pub(crate) fn apart(work: impl FnOnce() + Send + 'static) {
     let _ = thread::Builder::new().spawn(work);
 }
@@ -116,9 +115,9 @@ pub fn mark_damaged(directory: &DiskPath, reason: &str) -> Result<(), EngineErro
     remove_side_files(directory)
 }
 
-/// Takes the mark away, and what was set aside with it: a whole copy is in its place.
+/// Removes the damage marker and the files that were set aside, once a complete copy has replaced them.
 pub(crate) fn unmark(directory: &DiskPath) -> Result<(), EngineError> {
-    // The mark goes last.
+    // The marker is removed last, so without it there is nothing to remove.
     if !is_marked(directory) {
         return Ok(());
     }
@@ -133,7 +132,7 @@ pub(crate) fn set_aside(directory: &DiskPath, name: &str) -> DiskPath {
     directory.join(format!("{name}.{DAMAGED}"))
 }
 
-/// Whether the database in `directory` is marked.
+/// Whether the database in `directory` is marked as damaged.
 pub fn is_marked(directory: &DiskPath) -> bool {
     directory.join(DAMAGED).exists()
 }

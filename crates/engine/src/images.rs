@@ -1,4 +1,4 @@
-//! Makes a database file of another copy's pages, and puts it in the place of the old one.
+//! Builds a database file from another copy's pages, and replaces the old file with it.
 
 pub(crate) mod file_assembly;
 pub(crate) mod file_copy;

@@ -18,8 +18,8 @@
 //! |---|---|
 //! | `owner` | the writer, its overlay and its checkpoints |
 //! | `read` | the readers, their queue, snapshots and views |
-//! | `sql` | how a statement is authorized, compiled and run, for both |
-//! | `state` | what both share in memory |
+//! | `sql` | how a statement is authorized, compiled and run, for the owner and the readers |
+//! | `state` | what the owner and the readers share in memory |
 //! | `files` | the files of a database, their formats and checksums |
 //! | `images` | new files from the pages of another copy |
 //! | `tools` | exports, advice on indexes, and checks |

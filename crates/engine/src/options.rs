@@ -18,15 +18,15 @@ pub struct Options {
     pub budget: Arc<Budget>,
     /// The compiled regular expressions that the node's databases share.
     pub patterns: Patterns,
-    /// Upper bound of the page cache of each connection, in KiB. Taken as it fills, not at once.
+    /// The maximum size of each connection's page cache, in KiB. It is allocated as it fills.
     pub cache_kib: u32,
-    /// The most reader connections. They open on demand, and further reads wait. With three or more, endless reads always leave
-    /// one for short reads.
+    /// The most reader connections. They open on demand, and further reads wait. With three or more, long reads always leave one for
+    /// short reads.
     pub readers_max: usize,
     /// Prepared statements each connection keeps, least recently used first out (about 2.3 KB each).
     pub statements_cached: usize,
     pub limits: Limits,
-    /// Bytes of transactions that may await acknowledgement before [`crate::Owner::execute`] refuses.
+    /// The limit on uncommitted transaction bytes, at which [`crate::Owner::execute`] refuses more.
     pub overlay_bytes_max: usize,
     /// How long a `Restart` or `Truncate` checkpoint waits for readers. Writes wait as long.
     pub checkpoint_wait: Duration,
@@ -48,8 +48,7 @@ impl Default for Options {
     }
 }
 
-/// Bounds that SQLite enforces on statements (`sqlite3_limit`). A value above the one compiled in is
-/// cut to that.
+/// Limits that SQLite enforces on statements (`sqlite3_limit`). Each is clamped to its compile-time maximum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// Bytes of a string, a blob or a row.

@@ -85,11 +85,11 @@ use crate::sql::{Access, Ran, RunError, RunOptions, Texts};
 use crate::state::known_hashes::Version;
 use crate::state::shared::Shared;
 
-/// The tip's hashes are not swept until this many pages differ from the applied state.
+/// Obsolete hashes of the uncommitted state are pruned only once it has more than this many entries.
 const TIP_PAGES_SWEPT: usize = 4096;
-/// The memory of a small open database without its connections, with what a node keeps beside it.
+/// The estimated memory of a small open database, including the node's bookkeeping but not the connections.
 const OPEN_BYTES: usize = 16 << 10;
-/// Each frame of the WAL has entries in its index, among the snapshots and among the replaced hashes.
+/// The estimated memory per WAL frame: its entries in the WAL index, the snapshot list and the old page hashes.
 const FRAME_BYTES: usize = 100;
 /// A database reserves no more than this. A few large ones must not make all others close.
 const RESERVED_BYTES_MAX: usize = 1 << 20;
@@ -102,29 +102,29 @@ pub struct Owner {
     shared: Arc<Shared>,
     journal: Journal,
     hash_file: HashFile,
-    /// The page hashes in which the tip differs from the applied state.
+    /// The page hashes that pending transactions have changed, relative to the applied state.
     tip: TipHashes,
     /// When `tip` has this many entries, the obsolete ones are swept out.
     tip_pages_next_sweep: usize,
     /// What each pending transaction does to the hashes, oldest first.
     changes: VecDeque<Change>,
-    /// What readers see; `None` while unidentified.
+    /// The applied position, which readers see. `None` while the files match no known position.
     acknowledged: Option<Position>,
     /// The newest snapshot of the WAL.
     wal_key: WalKey,
-    /// The version that the files hold. Later ones have dirty pages.
+    /// The version of the page hashes that the files hold. Pages of later versions are only in memory.
     written: Version,
-    /// Without it, each apply writes its pages.
+    /// The memory pool for applied pages not yet written to the WAL. If `None`, each apply writes its pages at once.
     dirty_budget: Option<Pool>,
     admission: Option<Arc<dyn Admission>>,
-    /// The internal databases take none, because every client may wait for them.
+    /// Shares the CPU with other databases. `None` for internal databases: any client may wait for them, so they never pause.
     turns: Option<Turns>,
     backfill: BackfillState,
     /// The files are marked as damaged, so no checksum identifies them.
     is_marked: bool,
     poison: Option<String>,
     interactive: Option<Interactive>,
-    /// What the open database takes without its connections.
+    /// The memory reserved for the open database, excluding its connections.
     memory: Reservation,
     _not_sync: PhantomData<Cell<()>>,
 }
@@ -160,8 +160,8 @@ impl Owner {
         let read = connection.run_internal(c"PRAGMA user_version");
         let hashed = {
             let mut wal = wal.lock().expect("nobody else has this lock yet");
-            // A replay that was interrupted leaves a mix of states, whose first page may count more pages than the last commit
-            // has. SQLite calls that corrupt, but it only fits no position, and the next replay mends it.
+            // A replay that was interrupted leaves a mix of states, whose first page may count more pages than the last commit has.
+            // SQLite calls that corrupt, but it merely matches no position, and the next replay repairs it.
             let has_frames = wal.inner().is_ok_and(|inner| inner.key().frames() > 0);
             if let Err(code) = read
                 && !(has_frames && code.primary() == Code::CORRUPT)
@@ -233,7 +233,7 @@ impl Owner {
     fn note_memory(&mut self) {
         let hashes = self.tip.page_count() as usize * size_of::<u64>();
         let bytes = OPEN_BYTES + hashes + self.wal_frames() as usize * FRAME_BYTES;
-        // Rounded, it seldom changes.
+        // Round up, so that the reservation seldom changes.
         let bytes = bytes.next_multiple_of(1 << 10);
         self.memory.resize(bytes.min(RESERVED_BYTES_MAX));
     }
@@ -255,12 +255,12 @@ impl Owner {
         pending.or(self.acknowledged)
     }
 
-    /// Has each later transaction admitted before it gets its record.
+    /// Sets the check that may refuse each later transaction before its record is built.
     pub fn set_admission(&mut self, admission: Arc<dyn Admission>) {
         self.admission = Some(admission);
     }
 
-    /// Runs statements as one transaction on the tip. Readers do not see the change until it is acknowledged. Returns `None` if
+    /// Runs statements as one transaction on the newest state (the tip). Readers see it only once it is applied. Returns `None` if
     /// nothing was written; the answer then still depends on the tip.
     ///
     /// A failure changes nothing. A lone `VACUUM` is a transaction like any other, and its record holds the whole database.
@@ -372,7 +372,7 @@ impl Owner {
         ran: Result<(), RunError>,
         control: &Control,
     ) -> Result<Option<(TransactionBuilder, u32)>, ExecuteError> {
-        // Some of SQLite's modules go on after a page could not be read.
+        // Check for damage even after a success: some SQLite modules ignore a failed page read.
         let ran = self
             .shared
             .known
@@ -464,7 +464,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Runs statements. Long ones pause for those of other databases, unless they are only tried on a thread that has other work.
+    /// Runs statements. Long ones pause to share the CPU with other databases, except in a step-limited inline attempt.
     fn run_by_turns<S: ResultSink>(
         &mut self,
         texts: Texts<'_>,
@@ -516,7 +516,7 @@ impl Owner {
             is_restore,
         };
         if let Some(Err(refusal)) = self.admission.as_ref().map(|it| it.admit(growth)) {
-            // SQLite has committed, so its page cache is wrong.
+            // SQLite has already committed the refused transaction, so its page cache must be invalidated.
             self.lock()?.invalidate();
             return Err(ExecuteError::Refused(refusal));
         }
@@ -576,7 +576,7 @@ impl Owner {
         at("keep a large transaction beside", &self.shared.path)(source).into()
     }
 
-    /// Adds zeroed pages where the record lacks one by which the database grows. Otherwise a copy that once had more pages
+    /// When the database grows, adds a zeroed page for each new page that the record lacks. Otherwise a copy that once had more pages
     /// would differ from one that never had. SQLite writes them all, so this is a safeguard.
     fn fill_growth(&self, pages: &mut TransactionBuilder, pages_after: u32) -> io::Result<()> {
         if pages_after <= self.tip.page_count() {
@@ -605,7 +605,7 @@ impl Owner {
         self.wal_key.frames()
     }
 
-    /// Bytes of transactions that await acknowledgement.
+    /// Returns the bytes of pending transactions: executed here, but not yet applied.
     pub fn overlay_bytes(&self) -> usize {
         self.wal.lock().map_or(0, |wal| wal.bytes())
     }
@@ -649,7 +649,7 @@ impl Owner {
         self.poison.as_deref()
     }
 
-    /// Closes the connection. Transactions that await acknowledgement are dropped.
+    /// Closes the connection, and drops all pending transactions.
     pub fn close(self) {}
 
     fn execute_error(&mut self, error: RunError, control: &Control) -> ExecuteError {

@@ -1,4 +1,4 @@
-//! What reads a database: the connections of readers, their queue, and the states that they hold.
+//! The read side of a database: reader connections, their queue, and their snapshots.
 
 pub(crate) mod branch_view;
 pub(crate) mod pinned_read;

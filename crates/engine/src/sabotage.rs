@@ -19,7 +19,7 @@ pub(crate) fn keeps_old_pages() -> bool {
     false
 }
 
-/// Commits the pages with their present content. Without new frames, readers would report the old position, which is true.
+/// Commits the pages with their old content. Writing no frames would not be a fault: readers would report the old position.
 pub(crate) fn write_old_pages(
     inner: &mut InnerWal,
     pages: &[(PageNo, &[u8; PAGE_SIZE])],

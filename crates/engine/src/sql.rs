@@ -57,7 +57,7 @@ use crate::sql::authorizer::Policy;
 use crate::sql::cache_metrics::Unreported;
 use crate::sql::run_control::Control;
 
-/// D1's words for a text of blank space and comments.
+/// D1's error message for SQL that has only whitespace and comments.
 const NO_STATEMENT: &str = "No SQL statements detected.";
 
 const NO_COMMIT: &str = "the file has a BEGIN without a COMMIT, so it may be cut off, and nothing of it was kept; get the \
@@ -66,12 +66,12 @@ const NO_COMMIT: &str = "the file has a BEGIN without a COMMIT, so it may be cut
 /// Whether statements may write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
-    /// A statement that would write stops the request, also one that finds nothing to change here.
+    /// A write statement fails the request, even if it would change nothing on this copy.
     Read,
     Write,
 }
 
-/// How statements run, and what they need to know of the database.
+/// How to run a request's statements, with callbacks for the database's current state.
 #[derive(Clone, Copy)]
 pub(crate) struct RunOptions<'a> {
     pub(crate) access: Access,
@@ -132,7 +132,7 @@ impl RunError {
 
 #[derive(Debug)]
 pub(crate) struct Sql {
-    // Statements before the connection: they are dropped first.
+    // The statements are declared before the connection, so that they are dropped first.
     cached: StatementCache,
     begin_read: Option<Prepared>,
     begin_write: Option<Prepared>,
@@ -148,14 +148,14 @@ pub(crate) struct Sql {
     has_temporary: bool,
     /// A savepoint was compiled in this transaction.
     has_savepoints: bool,
-    /// One was compiled since [`Sql::take_savepoint`].
+    /// A savepoint statement was compiled since [`Sql::take_savepoint`].
     has_new_savepoint: bool,
     /// Foreign keys are not checked, because the rows were valid at their source.
     trusts_references: bool,
     /// A volatile statement or a PRAGMA ran since [`Sql::take_volatile`].
     ran_volatile: bool,
     cache_kib: u32,
-    /// What the schema took after [`Sql::load_schema`]. It is `None` while that is due.
+    /// The schema's memory after [`Sql::load_schema`]. `None` if the schema has to be loaded.
     loaded_schema_bytes: Option<usize>,
     /// See [`Sql::use_schema`].
     cached_for_schema: Option<u32>,
@@ -176,7 +176,7 @@ pub(crate) struct Ran {
 /// Asking SQLite would cost as much as the statement, because a PRAGMA is compiled each time it runs.
 #[derive(Debug)]
 pub(crate) struct Uncommitted {
-    /// These lack what depends on the page count.
+    /// Incomplete: the fields that depend on the page count are set after the commit.
     statistics: StatementStatistics,
     pages_before: u32,
 }
@@ -238,7 +238,7 @@ impl Sql {
             .map_err(|code| engine_error(&self.connection, code, "turn foreign keys off"))
     }
 
-    /// To be called when a transaction has begun.
+    /// Clears the savepoint flag. Call this when a transaction has begun.
     pub(crate) fn forget_savepoints(&mut self) {
         self.has_savepoints = false;
     }
@@ -260,11 +260,11 @@ impl Sql {
 
     /// Whether the request is one statement that needs no transaction around it to see one state.
     pub(crate) fn is_single(statements: &[Statement]) -> bool {
-        // A semicolon may be inside of a literal: then a transaction is opened for nothing.
+        // A semicolon inside a literal gives a false negative, which only costs an unneeded transaction.
         matches!(statements, [one] if !one.sql.trim_end_matches([';', ' ', '\n']).contains(';'))
     }
 
-    /// Whether it is as [`Sql::roll_back`] and [`Sql::reset_settings`] leave it.
+    /// Whether the connection is clean, as after [`Sql::roll_back`] and [`Sql::reset_settings`].
     pub(crate) fn is_at_rest(&self) -> bool {
         self.connection.is_autocommit() && self.settings.is_empty() && !self.has_temporary
     }

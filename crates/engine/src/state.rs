@@ -1,4 +1,4 @@
-//! What is kept in memory of an open database, for its owner and its readers alike.
+//! The in-memory state of an open database, shared by its owner connection and its readers.
 
 pub(crate) mod dirty_pages;
 pub(crate) mod idle;

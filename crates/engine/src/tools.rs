@@ -1,4 +1,4 @@
-//! Work beside reading and writing: exports, advice on indexes, and checks.
+//! Database tools: exports, index advice, and integrity checks.
 
 pub(crate) mod export;
 pub(crate) mod index_advice;

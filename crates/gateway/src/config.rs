@@ -38,17 +38,17 @@ impl fmt::Display for Identity {
 #[derive(Clone, Debug)]
 pub struct GatewayConfig {
     pub identity: Identity,
-    /// The tokens and keys that open the API. If it is empty, every client may do everything, so the caller must listen
-    /// on loopback addresses only.
+    /// The tokens and keys that grant access. If there are none, every client may do everything, so the caller must listen on
+    /// loopback addresses only.
     pub keyring: Keyring,
     /// The apps whose end users may call named statements, and the folder for their issuers' keys.
     pub apps: Option<(Apps, DiskPath)>,
-    /// The base URLs by which other nodes know this one. Without tokens, a read must name one of their hosts or a
-    /// loopback address, because anybody can point another name at this machine.
+    /// The base URLs at which other nodes reach this one. Without tokens, a read must name one of their hosts or a loopback address,
+    /// because anybody can point another name at this machine.
     pub urls: Vec<String>,
-    /// The sites whose pages may use this node.
+    /// The origins that are allowed by CORS.
     pub origins: Vec<Origin>,
-    /// Bounds what requests may take.
+    /// The resource limits of requests.
     pub limits: Limits,
     /// Holds the files of imports and exports. Without it, neither works.
     pub spool: Option<Arc<Spool>>,
@@ -58,7 +58,7 @@ pub struct GatewayConfig {
     pub usage: Option<DiskPath>,
     /// Signs the tokens that Turso's Platform API mints.
     pub signing_key: Option<Arc<SigningKey>>,
-    /// The node's knowledge of cells. Without it, the cluster has one.
+    /// Finds the cell of each database. `None` if the cluster has a single cell.
     pub directory: Option<Arc<Directory>>,
     /// The jurisdictions of the regions, for choosing the cell of a new database.
     pub regions: Regions,

@@ -125,7 +125,7 @@ impl Dispatch {
     {
         let mut response = self.find_handler(request.map(Body::new)).await;
         if response.status() == StatusCode::FAILED_DEPENDENCY {
-            // Without this, every retry of a client whose clock is behind would seem too old.
+            // Send this node's time. Otherwise every retry of a client whose clock is behind would seem too old.
             let now = HeaderValue::from(self.gateway.environment.clock.unix_ms());
             response.headers_mut().entry(CLOCK).or_insert(now);
         }

@@ -50,10 +50,10 @@ pub(crate) type Shared = State<Arc<Gateway>>;
 
 /// What a request is answered with: a response, or a message on a WebSocket.
 pub trait Answer {
-    /// Adds the name of this node where there is a place for it. Returns the status for metrics and traces.
+    /// Adds this node's name, if the answer has headers. Returns the status for metrics and traces.
     fn finish(&mut self, served_by: &HeaderValue) -> StatusCode;
 
-    /// Returns its length, or 0 for a stream.
+    /// Returns the answer's length, or 0 for a stream.
     fn bytes(&self) -> u64;
 }
 
@@ -87,7 +87,7 @@ pub struct Gateway {
     /// All metrics of the process, for `/metrics`.
     pub(crate) registry: Registry,
     pub statistics: Statistics,
-    /// Measures the requests of each database. The budget has the meter for their statements.
+    /// Measures the requests of each database. `Budget::sql_load` measures their statements.
     pub request_load: Meter<DatabaseId>,
     pub transfer_resources: Arc<TransferResources>,
     pub authenticator: Authenticator,
@@ -171,7 +171,7 @@ impl Gateway {
         self.route(caller, None).in_cell(cell)
     }
 
-    /// Words the failure of an import, an export or a dump whose database has left this node meanwhile.
+    /// Rewrites the error of an import, export or dump whose database was moved or deleted meanwhile.
     pub fn explain_move(&self, database: DatabaseId, mut failure: Failure) -> Failure {
         let has_left = failure.kind == FailureKind::NoDatabase
             || (failure.kind == FailureKind::Unavailable && self.names.name(database).is_none());
@@ -210,7 +210,7 @@ impl Gateway {
             .entered_at(self.entry_region(head))
     }
 
-    /// Returns the region of the node that has forwarded a request. A client cannot claim one.
+    /// Returns the region of the node that has forwarded a request. The header is signed, so a client cannot forge it.
     pub fn entry_region(&self, head: &Parts) -> Option<Region> {
         let given = header::text(&head.headers, header::ENTRY_REGION)?;
         self.directory.secret().verify(given)?.parse().ok()
@@ -298,7 +298,7 @@ impl Gateway {
         response
     }
 
-    /// Counts an answer for the database of its request, if this node knows that.
+    /// Adds a response to the load of the request's database, if this node can resolve that database.
     #[cold]
     fn count_load(&self, head: &Parts, status: u16, bytes: u64, time: Duration) {
         if let Some(database) = paths::database_of(head).and_then(|it| self.names.resolve(&it)) {
@@ -318,7 +318,7 @@ impl Gateway {
     }
 }
 
-/// Logs a failure, unless the client caused it or it is a passing shortage.
+/// Logs a failure, unless the client caused it or it is a transient overload.
 fn note(route: Route, head: &HeaderMap, failure: &Failure) {
     if FAULTS.contains(&failure.kind) {
         let request = header::text(head, headers::REQUEST_ID);

@@ -8,21 +8,21 @@ use tidemark_protocol::d1::QueryBounds;
 /// Bounds on what one request or one token may take. The node's budget bounds all of them together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Bytes of one request's body. 32 MiB.
+    /// The maximum size of a request body. The default is 32 MiB.
     pub body_bytes_max: usize,
-    /// Requests of one token at a time. Over it: 429. By default only the node's budget applies.
+    /// Concurrent requests per token; more get a 429. By default only the node's budget applies.
     pub token_requests_max: Option<usize>,
-    /// Sockets with live queries, watches and streams of changes that one token has, all together. Over it: 429. 50,000.
+    /// The total of live-query sockets, watches and change streams per token; more get a 429. The default is 50,000.
     pub token_subscriptions_max: usize,
-    /// Rows a second that are read for one token. Over it: 429. By default there is no limit.
+    /// Rows read per second per token; beyond that, requests get a 429. Unlimited by default.
     pub token_rows_max: Option<u64>,
-    /// Rows a second that are read of one database. Over it: 429. By default there is no limit.
+    /// Rows read per second per database; beyond that, requests get a 429. Unlimited by default.
     pub database_rows_max: Option<u64>,
-    /// Time that SQLite may work on the statements of one request. Over it: 408. By default only the deadline applies.
+    /// The time that SQLite may spend on one request before it gets a 408. By default only the deadline applies.
     pub sql_time_max: Option<Duration>,
     /// Bounds within one query.
     pub query: QueryBounds,
-    /// The deadline for statements whose request names none. 30 s.
+    /// The deadline for statements whose request sets none. The default is 30 s.
     pub statements_deadline: Duration,
 }
 

@@ -90,7 +90,7 @@ struct Routed {
     route: &'static str,
 }
 
-/// Status under which requests are counted whose client went away before the answer.
+/// The status recorded for a request whose client disconnected before the response.
 const CLIENT_GONE: u16 = 499;
 const SUCCESSES: [u16; 2] = [200, 304];
 
@@ -152,7 +152,7 @@ impl Metrics {
     }
 }
 
-/// One request being worked on. Dropped without a status when its client goes away.
+/// One request in flight. It is dropped without a status if its client disconnects.
 pub struct InFlight<'m> {
     metrics: &'m Metrics,
     route: Route,

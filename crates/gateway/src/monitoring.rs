@@ -34,7 +34,7 @@ pub(crate) async fn ready(
     gateway: Shared,
     query: Result<Query<ReadyQuery>, QueryRejection>,
 ) -> Response {
-    // Only `caught_up` can be malformed, and then the caller has asked for it.
+    // Only `caught_up` can be malformed, so a parse error means that the client passed it.
     let must_catch_up = query.map_or(true, |Query(query)| query.caught_up);
     let ready = gateway.health.ready().and_then(|()| {
         if must_catch_up && !gateway.health.has_caught_up() {
@@ -64,7 +64,7 @@ pub(crate) async fn ready(
 
 #[derive(Deserialize)]
 pub(crate) struct MetricsQuery {
-    /// Selects one family.
+    /// Selects one metric family.
     family: Option<String>,
 }
 

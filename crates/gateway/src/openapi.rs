@@ -11,7 +11,7 @@ use crate::http::envelope::JSON;
 /// The OpenAPI 3.1 description of all routes, except those between the nodes of a cluster.
 pub const DESCRIPTION: &str = include_str!("../openapi.json");
 
-/// It needs no token, since the code that it describes is public.
+/// Serves the OpenAPI description. No token is required, since the code that it describes is public.
 pub(crate) async fn description() -> impl IntoResponse {
     ([(CONTENT_TYPE, JSON)], DESCRIPTION)
 }

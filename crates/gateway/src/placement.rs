@@ -10,7 +10,7 @@ use tidemark_protocol::{Failure, headers};
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 
-/// Whether a new database belongs in this node's cell, because there is no other or the node that the client asked has chosen it.
+/// Whether a new database belongs in this node's cell: it is the only cell, or the forwarding node has chosen it.
 pub fn is_placed(gateway: &Gateway, head: &Parts, options: &RequestOptions) -> bool {
     !gateway.directory.has_cells()
         || (options.forwarded && head.headers.contains_key(headers::CELL))
@@ -35,7 +35,7 @@ pub fn choose_cell<'r>(
             (None, None) => true,
         };
         if !is_listed {
-            // The cell may have joined a moment ago.
+            // Refresh the list of cells, since the requested cell may have just joined.
             let settings = gateway.directory.get::<ClusterSettings>(
                 CellId::HOME,
                 SETTINGS_PATH,
@@ -47,7 +47,7 @@ pub fn choose_cell<'r>(
         let jurisdiction = create.jurisdiction.as_deref();
         match cells.choose(&create.name, jurisdiction, &wanted, near, &gateway.regions) {
             Ok(chosen) => Ok(chosen.id),
-            // The cell may have taken an earlier try before it was drained. The home has that answer.
+            // An earlier attempt may have succeeded before the cell was drained. The home cell has its stored answer.
             Err(_) if options.request.is_some() && cell.is_some_and(|it| it != CellId::HOME) => {
                 Ok(CellId::HOME)
             }

@@ -141,7 +141,7 @@ async fn no_method(gateway: Arc<Gateway>, method: Method) -> Response {
     refuse(&gateway, StatusCode::METHOD_NOT_ALLOWED, NO_METHOD, message)
 }
 
-/// Such a request does no work, so it needs neither a token nor a permit.
+/// Answers an unknown path or method. That does no work, so it needs neither a token nor a permit.
 fn refuse(gateway: &Gateway, status: StatusCode, code: u32, message: String) -> Response {
     let counted = gateway.metrics.begin(Route::Other);
     let failure = Failure::bad_request(message.clone());

@@ -1,4 +1,4 @@
-//! Accepts connections, and closes them in order.
+//! Accepts connections, and shuts them down gracefully.
 //!
 //! The server stops in three steps:
 //!
@@ -7,8 +7,8 @@
 //! 2. It stops accepting. Open connections have [`LAST_WAIT`] for one more request, since some have just been made.
 //! 3. It closes idle connections, and busy ones finish their request. After [`ServeConfig::drain`] it cuts the rest.
 //!
-//! A client's WebSocket or stream gives back the permit of its connection, and has one of [`crate::http::sockets`]
-//! instead. Stopping waits for neither: step 3 ends them.
+//! A client's WebSocket or stream releases its connection permit, and holds one from [`crate::http::sockets`] instead. Stopping waits
+//! for neither: step 3 ends them.
 //!
 //! A TLS client may choose HTTP/2, which [`http2`] serves with the same bounds and steps.
 //!
@@ -66,11 +66,10 @@ use crate::serve::returning_stream::ReturningStream;
 /// How long to wait after a failed accept: out of file descriptors, most likely.
 const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
 
-/// How long connections are still served once no new ones are taken: time for the first request of those that had
-/// just been made.
+/// How long open connections are still served after accepting stops, so that new ones can send their first request.
 const LAST_WAIT: Duration = Duration::from_millis(100);
 
-/// How long the client of a stream has to take its last message when the server stops.
+/// How long the client of a stream has to receive its last message at shutdown.
 const LAST_MESSAGE_WAIT: Duration = Duration::from_millis(100);
 /// How long the client of a closed WebSocket may be silent before the node stops reading from it.
 const LINGER_SILENCE: Duration = Duration::from_secs(5);
@@ -78,16 +77,16 @@ const LINGER_SILENCE: Duration = Duration::from_secs(5);
 const DISCARDED_BYTES: usize = 16 << 10;
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
-/// How long a connection may wait.
+/// The server's timeouts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServeConfig {
-    /// Longest wait for the head of the next request, idle time included. 75 s.
+    /// The timeout for the headers of the next request, including idle time. The default is 75 s.
     pub head_wait: Duration,
-    /// Longest wait for a client to take some of its answer. 30 s.
+    /// How long a write to a client may stall. The default is 30 s.
     pub write_wait: Duration,
-    /// How long a stopping server continues to serve while it sends clients away. 200 ms.
+    /// How long a stopping server keeps serving, with `Connection: close` and a failing `/ready`. The default is 200 ms.
     pub farewell: Duration,
-    /// How long requests may take to finish after that. 10 s.
+    /// How long requests in flight may take to finish at shutdown. The default is 10 s.
     pub drain: Duration,
 }
 
@@ -140,7 +139,7 @@ pub async fn serve<L: Listen>(
     let mut last = false;
     loop {
         let accepted = if last {
-            // Accept what waits in the kernel's queue, or it would be reset.
+            // Accept the connections in the kernel's backlog, which would otherwise be reset.
             let waiting = accept(&listener, &budget).now_or_never();
             let Some(Ok(accepted)) = waiting else { break };
             Ok(accepted)
@@ -224,11 +223,11 @@ struct Service {
     place: Arc<Mutex<Place>>,
 }
 
-/// What a connection is, and what it counts as. It has one of the two permits.
+/// A connection's protocol and permit. It holds either a connection permit or a socket permit.
 #[derive(Default)]
 struct Place {
     connection: Option<Permit>,
-    /// The permit of the last WebSocket or stream that it has carried.
+    /// The permit of the last WebSocket or stream on this connection.
     socket: Option<SocketPermit>,
     protocol: Protocol,
     has_served_node: bool,
@@ -249,7 +248,7 @@ impl Service {
         if transport == Some(Transport::Unwanted) {
             return Ok(plain_is_refused());
         }
-        // The routes between nodes may depend on a certificate. Queries do not need it.
+        // Routes between nodes may check the client certificate, so attach the TLS details. Queries do not need them.
         let is_own = request.uri().path().starts_with(OWN);
         if let Some(way) = &self.way
             && is_own
@@ -270,7 +269,7 @@ impl Service {
                 let accepted = request.headers().get(ACCEPT_ENCODING).cloned();
                 let has_chunks = request.version() >= Version::HTTP_11;
                 let mut response = self.dispatch.answer(request).await?;
-                // A compressed download states no length. Without chunks, it would seem whole if it broke off.
+                // A compressed stream has no length, so without chunked encoding the client could not detect truncation.
                 if let Some(accepted) = &accepted
                     && may_compress(&response)
                     && (has_chunks || response.body().size_hint().exact().is_some())
@@ -302,14 +301,14 @@ impl Service {
             && self.dispatch.budget().should_shrink_buffers()
             && !self.place.lock().has_served_node
         {
-            // Only closing the connection frees that buffer.
+            // Memory is low, and only closing the connection frees the read buffer that this request has grown.
             response.headers_mut().entry(CONNECTION).or_insert(CLOSE);
         }
         if self.leaving.load(Ordering::Acquire) {
             if asks_for_readiness {
                 response = (StatusCode::SERVICE_UNAVAILABLE, "stopping").into_response();
             }
-            // An upgraded connection no longer speaks HTTP, so it gets no such header.
+            // An upgraded connection no longer speaks HTTP, so it gets no `Connection: close`.
             if response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 response.headers_mut().insert(CONNECTION, CLOSE);
             }
@@ -341,9 +340,9 @@ fn mark_https(headers: &mut HeaderMap) {
 
 /// The signals that end a connection.
 struct StopSignals {
-    /// The connection takes no further request.
+    /// Graceful shutdown: the connection accepts no further request.
     closing: CancellationToken,
-    /// The connection does not even finish its current request.
+    /// Forced shutdown: the connection aborts its current request.
     cut: CancellationToken,
 }
 
@@ -365,11 +364,11 @@ fn connection(
         let (place, closing) = (Arc::clone(&service.place), signals.closing.clone());
         eager(serve_http(stream, service, signals, config)).await;
         place.lock().protocol = Protocol::WebSocket;
-        // The stream is back already, unless the connection has become a WebSocket.
+        // hyper has already released the stream, unless the connection was upgraded to a WebSocket.
         let upgraded = async {
             let is_socket = place.lock().socket.is_some();
             if let (Ok(stream), true) = (returned.await, is_socket) {
-                // However that ends, the connection is over.
+                // Ignore errors and the timeout: the connection closes either way.
                 let _ = timeout(config.write_wait, linger(stream)).await;
             }
         };

@@ -52,7 +52,7 @@ pub type Parser = fn(&[u8], ValueForm, &QueryBounds) -> Result<Vec<Statement>, B
 pub enum SqlOutcome {
     Here(DatabaseId, Answer),
     Forwarded(Response),
-    /// An earlier try took effect, and asked for rows of another shape. This is the refusal, and that try's bookmark.
+    /// An earlier attempt with this request id committed, but with another row shape. Holds the error and its bookmark.
     WrongShape(Failure, Bookmark),
 }
 
@@ -79,7 +79,7 @@ impl SqlRequest<'_> {
         self.effect == Effect::MayWrite
     }
 
-    /// Whether the results of an earlier request with this id have the form that this one asks for.
+    /// Whether the stored results for this request id have the shape that this request expects.
     fn could_have(&self, results: &[u8]) -> bool {
         #[derive(Deserialize)]
         struct Summary {
@@ -121,10 +121,10 @@ impl Routable for SqlRequest<'_> {
             None => return Ok(Attempt::UnknownDatabase),
         };
         trace::database(database);
-        // Like those of an import, the statements of a script are not among the queries that the statistics list.
+        // Scripts, like imports, are left out of the query statistics.
         let is_listed = is_query && self.rules == Rules::Request;
         let query = is_listed.then(|| gateway.statistics.identify(&statements));
-        // The id of a probe's request belongs to the work that follows the probe.
+        // A probe must not use the request id, which belongs to the work that follows it.
         let request = options.request.filter(|_| is_query);
         let mut execute = caller.statements(database, statements, request, options)?;
         (execute.shape, execute.rules) = (self.shape, self.rules);
@@ -150,7 +150,7 @@ impl Routable for SqlRequest<'_> {
         Ok(Attempt::Done(SqlOutcome::Here(database, answer)))
     }
 
-    /// Marks statements that only read, since those can be forwarded again whatever became of them.
+    /// Builds the request to forward. Marks it if it only reads, since reads are always safe to resend.
     fn outgoing(&self, id: Option<RequestId>, options: &RequestOptions) -> Outgoing<'_> {
         let reads = self.only_reads(options);
         Outgoing {
@@ -170,7 +170,7 @@ impl Routable for SqlRequest<'_> {
     }
 
     fn ends_doubt(outcome: &SqlOutcome, options: &RequestOptions) -> bool {
-        // Only a client that sent an id knows that a long answer may be forgotten.
+        // A retry gets `[]` if the results were too large to store. Only a client that sent its own id expects that.
         let is_whole = |answer: &Answer| options.request.is_some() || answer.results != "[]";
         matches!(outcome, SqlOutcome::Here(_, answer) if is_whole(answer))
     }
@@ -238,7 +238,7 @@ pub fn other_request() -> Failure {
     Failure::bad_request(text)
 }
 
-/// Parses a body. A large one is parsed off the runtime's threads, which other requests wait for.
+/// Parses a body. A large one is parsed on a blocking thread, so that it does not stall the async runtime.
 async fn parsed(
     body: &Bytes,
     parse: Parser,

@@ -1,9 +1,9 @@
 //! Counts the queries of this node's databases, by hour and by query text, for D1's analytics.
 //!
-//! A node counts the requests that it ran itself. A forwarded request counts where it ran, and a repeated answer does
-//! not count. A query is a text with its literals replaced ([`text`]), and a batch is one query. The figures are kept
-//! in memory since the node started, for 31 days as in D1. The oldest hours are dropped earlier if they exceed
-//! their pool. If an hour has too many distinct queries, the rest count only in its totals.
+//! A node counts the requests that it ran itself. A forwarded request counts where it ran, and a replayed answer does not count. A
+//! query is a text with its literals replaced ([`text`]), and a batch is one query. The counters are kept in memory since the node
+//! started, for 31 days as in D1. The oldest hours are dropped earlier if they exceed their memory pool. If an hour has too many
+//! distinct queries, the rest count only in its totals.
 //!
 //! Every query passes here twice, so both paths are short. A recent text is looked up by its hash. Counting locks only
 //! one hour of one database, so databases wait for each other only at the first request of an hour.
@@ -29,16 +29,16 @@ pub(crate) use self::text::without_literals;
 pub use self::totals::{HourFigures, QueryFigures};
 
 const HOURS_MAX: u64 = 31 * 24;
-/// The distribution of durations is kept for this many hours.
+/// Latency histograms are kept for this many hours.
 const DISTRIBUTIONS_HOURS_MAX: u64 = 25;
-/// The largest number of distributions, over all databases and hours. Each takes about two kilobytes.
+/// The maximum number of latency histograms, over all databases and hours. Each takes about two kilobytes.
 const DISTRIBUTIONS_MAX: usize = 4096;
-/// Distinct queries of one database in one hour.
+/// The maximum number of distinct queries tracked per database and hour.
 const QUERIES_PER_HOUR_MAX: usize = 250;
-/// The approximate sizes of a query's figures, without its text, and of an hour's.
+/// The approximate memory of one query's counters (without its text), and of one hour's.
 const FIGURES_BYTES: usize = 160;
 const HOUR_BYTES: usize = 256;
-/// The cache of texts is emptied when it has this many. Each takes at most two kilobytes.
+/// The cache of query texts is cleared at this many entries. Each takes at most two kilobytes.
 const TEXTS_KNOWN_MAX: usize = 4096;
 
 /// Hours since 1970.
@@ -58,16 +58,16 @@ pub struct Statistics {
     /// Caches the text of each query by the hash of its original SQL.
     known: RwLock<HashMap<u64, Arc<str>, RandomState>>,
     counts: RwLock<Counts>,
-    /// Bounds the figures and the texts of their queries. A text counts in every hour that has it.
+    /// Limits the memory of the counters and query texts. A text is charged once for each hour in which it occurs.
     pool: Pool,
 }
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// The first entry is dropped first.
+    /// Ordered by hour, so that the oldest entry is evicted first.
     hours: BTreeMap<(Hour, DatabaseId), Mutex<HourOfDatabase>>,
     newest: Option<Hour>,
-    /// The number of distributions in `hours`.
+    /// The number of latency histograms in `hours`.
     distributions: AtomicUsize,
 }
 
@@ -78,7 +78,7 @@ struct HourOfDatabase {
     bytes: Reservation,
 }
 
-/// A query of a database, over several hours.
+/// The statistics of one query on one database, summed over several hours.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Query {
     pub text: Arc<str>,
@@ -96,7 +96,7 @@ impl Statistics {
         }
     }
 
-    /// Returns the query text of these statements. Call it before they run, because the node consumes them.
+    /// Returns the statements' SQL without literals. Call it before they run, because the node consumes them.
     pub fn identify(&self, statements: &[Statement]) -> Arc<str> {
         let known = self.known.read();
         let hash = hash(statements, known.hasher());
@@ -113,7 +113,7 @@ impl Statistics {
         query
     }
 
-    /// Counts a request that ran in the hour of this moment.
+    /// Counts a request in the hour that contains `unix_ms`.
     pub fn count(
         &self,
         database: DatabaseId,
@@ -122,7 +122,7 @@ impl Statistics {
         answer_bytes: usize,
         unix_ms: u64,
     ) {
-        // A repeated answer ran no statements.
+        // A replayed answer to a retry ran no statements.
         if tally.statements == 0 {
             return;
         }
@@ -147,14 +147,14 @@ impl Statistics {
         });
         if has_grown && self.pool.used() > self.pool.size() {
             let mut counts = self.counts.write();
-            // It makes more room than it needs, so that not every new query drops another.
+            // Evict more than necessary, so that not every new query causes an eviction.
             while self.pool.is_nearly_full() && !counts.hours.is_empty() {
                 counts.drop_first();
             }
         }
     }
 
-    /// The totals of each of these hours, of one database or of each.
+    /// Returns the hourly totals in this range, for one database or for all.
     pub fn hours(
         &self,
         hours: RangeInclusive<Hour>,
@@ -167,7 +167,7 @@ impl Statistics {
             .collect()
     }
 
-    /// The queries of these hours, of one database or of each, in no order.
+    /// Returns the per-query totals over this range, for one database or for all, in no particular order.
     pub fn queries(&self, hours: RangeInclusive<Hour>, database: Option<DatabaseId>) -> Vec<Query> {
         let counts = self.counts.read();
         let mut sums: HashMap<(DatabaseId, Arc<str>), QueryFigures> = HashMap::new();
@@ -188,7 +188,7 @@ impl Statistics {
 }
 
 impl Counts {
-    /// Returns a database's figures for this hour, if the hour has begun.
+    /// Returns a database's counters for this hour, if the hour has begun.
     fn of(&self, hour: Hour, database: DatabaseId) -> Option<&Mutex<HourOfDatabase>> {
         let begun = self.newest.is_some_and(|newest| newest >= hour);
         self.hours.get(&(hour, database)).filter(|_| begun)
@@ -231,7 +231,7 @@ impl Counts {
             .map(|((hour, database), of_hour)| (*hour, *database, of_hour))
     }
 
-    /// Drops what is too old, at the first request of an hour.
+    /// Evicts expired hours and histograms, at the first request of each hour.
     fn advance(&mut self, now: Hour) {
         if self.newest.is_some_and(|newest| newest >= now) {
             return;
@@ -258,7 +258,7 @@ impl Counts {
     }
 }
 
-/// Hashes as much of the statements as decides which query they are.
+/// Hashes the part of the statements that determines their normalized query text.
 fn hash(statements: &[Statement], state: &RandomState) -> u64 {
     let mut hasher = state.build_hasher();
     statements.len().hash(&mut hasher);

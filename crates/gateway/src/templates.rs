@@ -1,8 +1,8 @@
 //! Creates databases from templates: when a request asks for one, and on first use.
 //!
-//! A token may name a template. If a request with such a token is for a database that does not exist, the node that the client
-//! asked creates it before the handler runs. It sends the leader the same `PUT` that a client could send, so the leader checks the
-//! token too, and no protocol needs to know of first use.
+//! A token may name a template. If a request with such a token is for a database that does not exist, the receiving node creates it
+//! before the handler runs. It sends the leader the same `PUT` that a client could send, so the leader checks the token too, and no
+//! protocol needs to know of first use.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ use crate::http::peer_failure::refusal;
 use crate::metrics::Route;
 use crate::placement::{choose_cell, is_placed};
 
-/// The time between two tries of a first use, as during an election.
+/// The delay between attempts to create a database on first use, for example during an election.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub fn ensure_at_leader<'r>(
@@ -81,7 +81,7 @@ pub fn place<'r>(
     })
 }
 
-/// Whether this node or its directory knows a database of this name.
+/// Whether a database of this name exists on this node or in the cluster's directory.
 pub fn is_known<'r>(
     gateway: &'r Gateway,
     name: &'r str,
@@ -107,7 +107,7 @@ pub fn on_first_use<'r>(
             .map(|(_, database)| database.into());
         let name = of_user.or_else(|| paths::database_of(head));
         let name = name.filter(|_| is_first_node && uses_content(caller.route));
-        // The handler refuses what is wrong with the request.
+        // Leave an invalid or forbidden name for the handler to refuse.
         let Some(name) = name.filter(|name| check_name(name).is_ok() && caller.may_name(&[name]))
         else {
             return Ok(());
@@ -116,7 +116,7 @@ pub fn on_first_use<'r>(
         if gateway.names.resolve(&name).is_some() || directory.cached_names(&name).is_some() {
             return Ok(());
         }
-        // The request's id and its other options are those of its statements.
+        // Take only the deadline from the request: its id and other options apply to its statements.
         let time = gateway.admission.limits().statements_deadline;
         let mut options = RequestOptions::read_within(time, &HeaderMap::new())?;
         if let Ok(own) = RequestOptions::read_within(time, &head.headers) {
@@ -163,7 +163,7 @@ async fn create_missing(
     }
 }
 
-/// Words the failure of a creation as that of the request which needed it. The outcome of that request is never unknown.
+/// Turns a failed creation into the error of the request that triggered it, which certainly has not run.
 fn not_run(name: &str, failure: Failure) -> Failure {
     let begin = format!(
         "the request did not run, because database '{name}' could not be created from the token's template"

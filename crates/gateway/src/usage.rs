@@ -1,6 +1,6 @@
 //! Counts the usage of each database at this node, for billing.
 //!
-//! A request counts at the node that runs it, for the region of the node that the client asked. A repeated answer does not count.
+//! A request counts at the node that runs it, for the region of the node that first received it. A replayed answer does not count.
 //! The counts wait in memory until the next whole minute, and are then added to the file of their day ([`files`]). So a crash loses
 //! at most a minute, and nothing counts twice. Only what is on disk is reported, so a reported total never shrinks.
 
@@ -24,9 +24,9 @@ use self::files::Files;
 use crate::config::Identity;
 
 const MINUTE_MS: u64 = 60_000;
-/// Requests for different databases seldom wait for the same lock.
+/// The counters are sharded, so that requests for different databases seldom contend for a lock.
 const SHARDS: usize = 16;
-/// A database has at most this many regions in a day.
+/// The maximum number of regions tracked per database and day.
 const REGIONS_MAX: usize = 32;
 
 type Counts = HashMap<DatabaseId, DatabaseUsage, RandomState>;
@@ -55,7 +55,7 @@ impl UsageCounter {
         })
     }
 
-    /// Counts usage that came by way of the region `entry`, or else directly. `name` looks up the database's name.
+    /// Counts usage for `entry`, the forwarding region, or else for this node's. `name` looks up the database's name.
     pub fn count(
         &self,
         database: DatabaseId,
@@ -135,7 +135,7 @@ pub fn of_answer(tally: &Tally, bytes: usize) -> Usage {
     usage
 }
 
-/// Returns the usage of a stream or an export, which is no request of its own.
+/// Returns the usage of a stream or an export: rows and bytes, but no request.
 pub fn sent(rows_read: u64, bytes: u64) -> Usage {
     let mut usage = Usage::default();
     (usage.rows_read, usage.bytes_sent) = (rows_read, bytes);

@@ -1,4 +1,4 @@
-//! What the history needs to know about a voter's databases.
+//! The trait through which the history accesses a voter's databases.
 
 use std::sync::Arc;
 
@@ -7,19 +7,19 @@ use tidemark_engine::OpenDatabase;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, LocalId, Position};
 
-/// The databases of a voter, open or asleep.
+/// The databases of a voter, whether open or closed as idle.
 #[async_trait]
 pub trait Databases: Send + Sync + 'static {
-    /// Whether the voter has this database. It does not have a deleted one.
+    /// Whether the voter has this database. False for a deleted database.
     fn has(&self, database: LocalId) -> bool;
 
-    /// Returns the position of a database without waking it. `None` means that it is absent or damaged.
+    /// Returns the position of a database without opening it. `None` means that it is absent or damaged.
     fn position(&self, database: LocalId) -> Option<Position>;
 
-    /// Returns every position that is known, in any order.
+    /// Returns each database whose position is known, with that position, in any order.
     fn positions(&self) -> Vec<(LocalId, Position)>;
 
-    /// Returns a database, and opens it if it sleeps. `None` means that it is absent or cannot be opened now.
+    /// Returns a database, and opens it if it was closed as idle. `None` means that it is absent or cannot be opened now.
     async fn wake(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>>;
 
     /// Returns the jurisdiction of a database, even of a deleted one. It decides which store gets the backup.
@@ -30,13 +30,13 @@ pub trait Databases: Send + Sync + 'static {
         None
     }
 
-    /// Whether this voter may store the history of a database. It may not if that was erased, or if it is outside a
-    /// deleted one's jurisdiction.
+    /// Whether this voter may store the history of a database. False if the database was erased, or if it is deleted and the voter is
+    /// outside its jurisdiction.
     async fn may_hold(&self, _database: LocalId) -> Result<bool, Failure> {
         Ok(true)
     }
 
-    /// Resolves when this voter has heard from a leader, and has applied all that was committed by then.
+    /// Resolves when this voter has received a message from a leader, and has applied all that was committed by then.
     async fn caught_up(&self) {}
 
     /// Waits until the voter knows its cell. Returns `None` in a cluster of one cell.
@@ -44,7 +44,7 @@ pub trait Databases: Send + Sync + 'static {
         None
     }
 
-    /// Whether this was the copy for a move that was cancelled. No request can reach its history.
+    /// Whether the database was the incoming copy of a cancelled move. No request can reach its history.
     async fn is_cancelled_copy(&self, _database: LocalId) -> bool {
         false
     }

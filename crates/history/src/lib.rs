@@ -3,7 +3,7 @@
 //! - [`Archive`] records every committed transaction, and rebuilds past states. `tidemark_archive` has the file formats.
 //! - [`backup`] uploads these files to an object store, and downloads them for a restore.
 //!
-//! The crate knows nothing of consensus or of a leader. It sees the voter through [`Databases`].
+//! The crate is independent of consensus and leadership. It accesses the voter through [`Databases`].
 
 mod archive;
 pub mod backup;

@@ -24,7 +24,7 @@ use crate::{Archive, ArchiveConfig, Databases, PastPages};
 pub(crate) const TABLE: &str = "CREATE TABLE t(n)";
 pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
 
-/// A clock and a source of numbers that never give the same answer twice.
+/// A fake clock and random source that never returns the same value twice.
 #[derive(Default)]
 struct Counter(AtomicU64);
 

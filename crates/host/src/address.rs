@@ -1,13 +1,13 @@
-//! Where a connection leads.
+//! The destination address of a connection.
 
 use std::fmt;
 
 use hyper::Uri;
 
-/// The other end of a connection to be made.
+/// The host and port to connect to, and whether to use TLS.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Address {
-    /// Whether the URL says `https` or `wss`.
+    /// Whether the URL's scheme is `https` or `wss`.
     pub tls: bool,
     /// Name or address; an IPv6 address without its brackets.
     pub host: String,
@@ -17,7 +17,7 @@ pub struct Address {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// Its scheme is none that is spoken here.
+    /// The URL's scheme is not supported.
     #[error("want http:// or https://")]
     Scheme,
     #[error("no host")]

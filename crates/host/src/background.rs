@@ -1,8 +1,8 @@
 //! Lets long background work yield the processor to requests.
 //!
-//! While the processor is short, background jobs run one at a time, and rest three times as long as they work.
-//! Together they then take a quarter of one core, so they still end. A lower priority would not do: the kernel cannot raise it again,
-//! and a starved thread would hold locks that requests need.
+//! While the CPU is saturated, background jobs run one at a time, and sleep three times as long as they work. Together they then take
+//! a quarter of one core, so they still end. A lower priority would not do: the kernel cannot raise it again, and a starved thread
+//! would hold locks that requests need.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,11 @@ use crate::budget::{Budget, Permit, WaitingPool};
 use crate::processor::ProcessorUse;
 use crate::threads::block_until;
 
-/// A job works this long between two looks at the node.
+/// How long a job runs between two checks of the CPU load.
 const SLICE: Duration = Duration::from_millis(5);
-/// The rest before a slice.
+/// How long a job sleeps before each time slice while the node is busy.
 const REST: Duration = Duration::from_millis(15);
-/// After this wait a job runs for a slice without its turn, because the one that has the turn may wait for a disk.
+/// After this timeout a job runs one slice without the permit, because the permit's holder may be blocked on a disk.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Paces one job, on the thread that made it.
@@ -23,7 +23,7 @@ pub struct Background {
     turns: WaitingPool,
     cores: usize,
     turn: Option<Permit>,
-    /// What the job saw before its last rest and slice.
+    /// The CPU usage sampled before the job's last sleep and time slice.
     before: ProcessorUse,
     slice_began: Instant,
 }

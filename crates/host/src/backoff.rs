@@ -1,11 +1,11 @@
-//! Pauses between tries, which double up to a bound.
+//! Exponential backoff between retries, up to a maximum delay.
 
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tidemark_protocol::env::Random;
 
-/// The pauses of one series of tries. It never ends: the caller decides when to give up.
+/// The delays of one series of retries. The series never ends: the caller decides when to give up.
 #[derive(Debug)]
 pub struct Backoff {
     builder: ExponentialBuilder,

@@ -92,42 +92,42 @@ pools! {
 
     /// What SQLite allocates for the statements that run. A statement that needs more fails.
     statement_bytes: Pool, fair = memory / 2,
-    /// Answers, unless they are small, until their last byte is sent.
+    /// The memory of responses, except small ones, until their last byte is sent.
     answer_bytes: Pool, fair = memory / 4,
-    /// Compiled regular expressions that are kept for later statements. The least recently used ones make room.
+    /// Cached compiled regular expressions. The least recently used ones are evicted.
     pattern_bytes: Pool = (memory / 32).min(64 * MIB),
-    /// The pages that connections keep between their transactions. One that finds no room empties its cache.
+    /// The page caches that connections keep between transactions. If the pool is full, a connection empties its cache.
     page_cache_bytes: Pool = memory / 8,
-    /// What open databases take without their connections. Beyond this, the least recently used ones close.
+    /// The memory of open databases, without their connections. Beyond this, the least recently used ones close.
     open_database_bytes: Pool = memory / 8,
-    /// The SQLite connections that stay open between their transactions. One that finds no room closes.
+    /// The memory of SQLite connections kept open between transactions. If the pool is full, a connection closes.
     sql_connection_bytes: Pool = (memory.saturating_sub(384 * MIB) / 8 * 3).max(memory / 16),
     /// The parsed schemas of all connections. Beyond this, connections close. One schema stops growing at this size.
     schema_bytes: Pool = memory / 8,
-    /// Large transactions that run or await their commit. One that finds no room moves to a file.
+    /// Large transactions that run or await their commit. If the pool is full, they spill to a file.
     transaction_bytes: Pool = memory / 8,
     /// The bodies of requests, unless they are small. A body exists several times while it is parsed.
     body_bytes: Pool, fair = (memory / 8).min(512 * MIB),
-    /// What those bodies are parsed into.
+    /// The parsed form of request bodies.
     parsed_bytes: Pool, fair = (memory / 4).min(2 * GIB),
-    /// Requests and bodies for which the process has no room. So a flood cannot keep out the databases that ask little.
+    /// A reserve for requests and bodies when memory runs out, so that a burst cannot starve lightly used databases.
     spare_bytes: Pool, fair = memory / 128,
     /// The large messages that WebSockets are reading. They count among the bodies once they are parsed.
     message_bytes: WaitingPool = (memory / 16).min(512 * MIB),
-    /// What libSQL's WebSockets keep between their requests: stored texts, streams, and small requests that wait.
+    /// The state of libSQL WebSockets between requests: stored SQL, streams, and small queued requests.
     socket_bytes: Pool, fair = memory / 4,
-    /// The figures of queries for analytics. The oldest hours make room.
+    /// Query statistics for analytics. The oldest hours are evicted.
     statistics_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The file handles of databases and connections.
     file_handles: FileHandles = handles,
 
-    /// The answers that open databases keep for retries. A database that finds no room forgets its oldest ones.
+    /// The responses that open databases keep for retries. If the pool is full, a database evicts its oldest ones.
     kept_answer_bytes: Pool, fair = memory / 8,
-    /// The request ids that open databases remember. A database that finds no room moves its oldest ones to a file.
+    /// The request ids that open databases keep in memory. If the pool is full, a database spills its oldest to a file.
     request_id_bytes: Pool = memory / 16,
-    /// Proposals that have no outcome yet. On a large node, the largest transaction of a request leaves room for others.
+    /// Raft proposals in flight. On a large node, the largest transaction of a request leaves room for others.
     proposal_bytes: Pool = (memory / 4).min(TRANSACTION_BYTES_MAX + 96 * MIB),
-    /// The number of those proposals.
+    /// The number of Raft proposals in flight.
     proposals: Pool = 16 << 10,
     /// Transactions that are committed and not yet applied. Further entries wait in the log, on disk.
     committed_bytes: WaitingPool = (memory / 8).min(512 * MIB),
@@ -139,18 +139,18 @@ pools! {
     log_cache_bytes: Pool = (memory / 32).min(64 * MIB),
     /// Transactions that wait to be written to the history. Further ones wait in the log, unless its disk hangs.
     history_queue_bytes: Pool = (memory / 8).min(256 * MIB),
-    /// The recent transactions that a voter keeps for replicas. Those that it spares for images may take as much again.
+    /// The recent transactions that a voter keeps for replicas. Those retained while images are sent may take as much again.
     feed_bytes: Pool = (memory / 16).min(64 * MIB),
 
     /// The SQL threads. They outnumber the cores, because some wait for a disk, and a read may wait for a connection.
     sql_threads: Pool = 256,
-    /// Reads that run on a SQL thread until they end. With the brief ones they take half of the threads, and writes get the rest.
+    /// Reads that run to completion on a SQL thread. With `brief_reads` they take half of the threads; writes get the rest.
     lasting_reads: WaitingPool = 96,
     /// The long reads and writes that run at one moment, while the node is busy.
     sql_turns: WaitingPool = cores,
     /// The background jobs that run at one moment, while the node is busy.
     background_turns: WaitingPool = 1,
-    /// Reads that are tried on a SQL thread for a moment.
+    /// Reads that are tried on a SQL thread with a short time limit.
     brief_reads: WaitingPool = 32,
     /// The readers that interactive transactions keep between their requests. Each may keep five file handles open.
     pinned_readers: Pool, fair = (handles / 8).min(512),
@@ -161,16 +161,16 @@ pools! {
     branch_copies: WaitingPool = 2,
     /// Replies to embedded replicas that may have all pages of a database.
     embedded_copies: WaitingPool = 4,
-    /// Images on their way to other voters.
+    /// Database images being sent to other voters.
     voter_images: WaitingPool = 4,
-    /// Children that a leader feeds while their parents are away. Hundreds would take its uplink.
+    /// Child replicas that the leader feeds while their parent replica is unavailable. Hundreds would saturate its uplink.
     orphans: Pool = 32,
-    /// Databases that a cell copies from others.
+    /// Databases that are being moved here from other cells.
     moves: WaitingPool = 2,
 
     /// Databases that a replica resynchronises.
     resyncs: WaitingPool = 4,
-    /// Databases with a large image that resynchronise beside those.
+    /// Large databases that a replica resynchronises, in addition to `resyncs`.
     large_resyncs: WaitingPool = 28,
 
     /// Images of large databases that are written to the history. Each occupies a thread, and keeps a WAL from starting over.
@@ -179,22 +179,22 @@ pools! {
     history_lookups: WaitingPool = 2,
     /// Histories that are read to list their transactions.
     history_listings: WaitingPool = 2,
-    /// Threads that fetch the pages of near states. They do not wait for a rebuild.
+    /// Threads that fetch the pages of nearby states from the history. They do not wait for a rebuild.
     history_fetches: WaitingPool = 2,
     /// Past states that are downloaded. They do not take the permit to rebuild, or two cells could wait for each other.
     history_downloads: WaitingPool = 2,
 
     /// The recent changes that all decoders keep. Beyond this each shrinks to an equal share.
     change_buffer_bytes: Pool = (memory / 32).min(64 * MIB),
-    /// The pages that wait for all decoders. Beyond this a decoder skips them, and its consumers use the history.
+    /// The pages queued for all change decoders. Beyond this a decoder skips pages, and its consumers use the history.
     change_inbox_bytes: Pool = (memory / 16).min(128 * MIB),
-    /// The definitions of the tables that streams of changes read. A stream that finds no room is refused.
+    /// The table definitions that change streams read. If the pool is full, a stream is refused.
     change_table_bytes: Pool, fair = memory / 8,
     /// The files of snapshots and large transactions. Snapshots may take three quarters. A setting changes it.
     change_spool_bytes: Pool = 16 * GIB,
     /// Streams of changes that read the history.
     change_replays: WaitingPool = 2,
-    /// Snapshots of the present that are written for streams of changes.
+    /// Snapshots of the current state that are being written for change streams.
     change_snapshots: WaitingPool = 4,
     /// Live queries. Equal ones count once, unless they have an interval.
     live_queries: Pool, fair = 100_000,
@@ -202,12 +202,12 @@ pools! {
     live_query_bytes: Pool, fair = (memory / 8).min(256 * MIB),
     /// The answers of watched queries that have no subscriber.
     cached_query_bytes: Pool = (memory / 32).min(64 * MIB),
-    /// The databases whose rounds run.
+    /// The databases that are rerunning their watched queries.
     query_rounds: WaitingPool = (cores / 2).max(1),
 
-    /// Requests, forwarded ones included. A setting changes it.
+    /// Requests in flight, including forwarded ones. Configurable.
     requests: Pool = 4096,
-    /// The long polls among them, which leave half of the places to other requests.
+    /// Long polls in flight. They may take only half of `requests`.
     long_polls: Pool, fair = 2048,
     /// Requests that measure the load of each database.
     load_measurements: Pool = 16,
@@ -219,26 +219,26 @@ pools! {
     http2_streams: WaitingPool = 10_000,
     /// WebSockets and streams of clients, and the connections that relay them.
     sockets: Pool = 100_000,
-    /// The memory of those sockets while they are idle.
+    /// The memory of idle WebSockets and streams.
     idle_socket_bytes: Pool = memory / 3,
-    /// The large messages that subscribers have not taken yet. Beyond this the slowest are cut off.
+    /// Large messages queued for subscribers. Beyond this the slowest subscribers are disconnected.
     backlog_bytes: Pool = (memory / 8).min(256 * MIB),
-    /// The threads on which compressed bodies take turns. The others are left to SQL.
+    /// The SQL threads that may decompress request bodies at once.
     body_decoders: WaitingPool = 8,
-    /// Answers that are being compressed, which takes memory and threads. Further ones go as they are.
+    /// Answers that are being compressed, which takes memory and threads. Further ones are sent uncompressed.
     answer_encoders: Pool = 128,
     /// Imports and exports that run. Each import has its whole file in memory.
     transfers: Pool = 4,
-    /// Files that come in. Each has a megabyte in memory.
+    /// Uploads in progress. Each buffers a megabyte.
     uploads: Pool = 64,
     /// The files of imports and exports, each counted as at least 4 KiB. A setting changes it.
     spool_bytes: Pool = 16 * GIB,
-    /// The number of those files.
+    /// The number of import and export files.
     spool_files: Pool = 1000,
 }
 
 impl Sizes {
-    /// Bounds what waits to be written by the disk's reserve, which must hold it if another program fills the disk.
+    /// Limits dirty pages to half of the disk's reserved space, which must hold them if another program fills the disk.
     #[must_use]
     pub fn on_disk(mut self, space: Space) -> Self {
         let half = usize::try_from(space.reserve_size() / 2).unwrap_or(usize::MAX);

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use crate::address::Address;
 use crate::budget::Reservation;
 
-/// A connection's bytes.
+/// The byte stream of a connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
@@ -18,7 +18,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 pub type Connecting<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send + 'a>>;
 
 pub trait Connector: Send + Sync + 'static {
-    /// The caller bounds the time.
+    /// Opens a connection. The caller must apply a timeout.
     fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a>;
 
     /// Reserves the file handle of an HTTP client's connection. A connector that no node owns counts nothing.

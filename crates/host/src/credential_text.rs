@@ -1,6 +1,6 @@
 //! Decodes a file of tokens, keys, secrets or certificates, however an editor or PowerShell has saved it.
 
-/// Returns the text of such a file, which may be in UTF-8 or UTF-16, without its byte-order marks.
+/// Decodes a credential file, which may be in UTF-8 or UTF-16, without its byte-order marks.
 ///
 /// Bytes that are no text become U+FFFD. They do no harm in a comment, and no token or key may have that character.
 pub fn credential_text(content: &[u8]) -> String {
@@ -11,7 +11,7 @@ pub fn credential_text(content: &[u8]) -> String {
     };
     // In a file with line feeds, a carriage return must not end a comment, because the rest would become a secret.
     let line_end = if text.contains('\n') { '\n' } else { '\r' };
-    // Files that were joined have a mark where each of them began.
+    // Concatenated files have a byte-order mark at the start of each part.
     let lines = text
         .split(line_end)
         .map(|it| it.trim_start_matches('\u{feff}'));

@@ -6,15 +6,15 @@ use crate::DiskPath;
 
 /// The node's identity.
 pub const IDENTITY: &str = "node.toml";
-/// Is locked while a process uses the directory.
+/// The file that is locked while a process uses the directory.
 pub const LOCK: &str = "node.lock";
 /// The address that the node listens on, for scripts.
 pub const LISTEN: &str = "listen";
-/// Has a directory for each copy of a database.
+/// The folder with one subdirectory for each local database.
 pub const DATABASES: &str = "databases";
-/// In a copy's directory: a file that is written to replace the database's.
+/// In a database's directory: the new file that will replace the database file.
 pub const IMAGE_NEW: &str = "main.db.new";
-/// In a copy's directory: the pages of an image that have arrived so far.
+/// In a database's directory: the pages of an image that have arrived so far.
 pub const IMAGE_PART: &str = "main.db.part";
 /// A voter's log.
 pub const LOG: &str = "log";
@@ -24,9 +24,9 @@ pub const APPLIED: &str = "applied";
 pub const MANIFEST: &str = "chain";
 /// A voter's history.
 pub const ARCHIVE: &str = "archive";
-/// A voter's time when it last ran.
+/// The voter's clock reading when it last ran.
 pub const CLOCK: &str = "clock";
-/// Holds disk space for a voter.
+/// The file that preallocates disk space for a voter to use when the disk is full.
 pub const RESERVE: &str = "reserve";
 /// The files of imports, exports and large changes.
 pub const SPOOL: &str = "spool";

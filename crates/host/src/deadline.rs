@@ -24,7 +24,7 @@ impl Deadline {
         Self { expires, limit }
     }
 
-    /// Returns the deadline of a call.
+    /// Returns the deadline of `call`.
     pub fn of(call: &Call) -> Self {
         Self {
             expires: call.expires.into(),

@@ -1,13 +1,12 @@
 //! Tasks that run on the thread that wakes them.
 //!
-//! One write passes through five tasks of consensus and its connection's, each of which works for microseconds. The runtime
-//! takes such a chain for parallel work: it wakes other threads for it, which takes longer than the work. So a task that is
-//! wrapped in [`eager`] is polled by the thread that wakes it within a [`scope`], when that scope ends. Each poll of such a task
-//! is a scope too.
+//! One write passes through five tasks of consensus and its connection's, each of which works for microseconds. The runtime treats
+//! such a chain as parallel work: it wakes other threads for it, which takes longer than the work. So a task that is wrapped in
+//! [`eager`] is polled by the thread that wakes it within a [`scope`], when that scope ends. Each poll of such a task is a scope too.
 //!
 //! - A task is never polled within another one's poll. So it sees no task-local value but its own.
-//! - A thread takes on only a few tasks. The others, and those woken outside of a scope, are the runtime's as usual.
-//! - A panic is that of the task, whichever thread polled it.
+//! - A thread takes on only a few tasks. The others, and those woken outside of a scope, are scheduled by the runtime as usual.
+//! - A panic is reported by the task that panicked, whichever thread polled it.
 //! - On a runtime of one thread, such as a simulation's, there is nothing to gain, and nothing changes.
 //!
 //! So the simulation does not cover this module. The tests check the protocol between threads with loom instead.
@@ -30,12 +29,12 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use self::state::{Polled, State};
 
-/// Tasks that wait for one thread. More are work for several.
+/// The most tasks queued on one thread. Further ones go to the runtime, to run in parallel.
 const WAITING_MAX: usize = 3;
-/// Tasks that a scope takes on in all: its thread has work of its own.
+/// The most tasks that one scope runs in total, since its thread has its own work too.
 const TAKEN_MAX: usize = 16;
-/// Polls in a row of a task that is woken while it runs. A connection wakes itself with each request's body, for which the
-/// runtime would wake another thread.
+/// The most consecutive polls of a task that is woken while it runs. A connection wakes itself for each request body, and the runtime
+/// would wake another thread for that.
 const POLLS_MAX: usize = 2;
 
 thread_local! {
@@ -48,12 +47,12 @@ thread_local! {
 }
 
 struct Scope {
-    /// How many more tasks it takes on. `None`: this thread is in no scope.
+    /// How many more tasks the scope accepts. `None`: this thread is in no scope.
     places: Option<usize>,
     waiting: VecDeque<Arc<dyn Run>>,
 }
 
-/// Runs `work`, then the eager tasks that it woke, and those that these woke. Within another scope, they wait for its end.
+/// Runs `work`, then the eager tasks that it woke, transitively. In a nested scope they run when the outermost one ends.
 pub fn scope<T>(work: impl FnOnce() -> T) -> T {
     let Some(_open) = Open::begin() else {
         return work();
@@ -65,7 +64,7 @@ pub fn scope<T>(work: impl FnOnce() -> T) -> T {
     done
 }
 
-/// The outermost scope of this thread. After a panic, what waits goes to the runtime.
+/// The guard of this thread's outermost scope. After a panic, it hands the queued tasks to the runtime.
 struct Open;
 
 impl Open {
@@ -91,7 +90,7 @@ impl Drop for Open {
     }
 }
 
-/// Makes a future eager. To be called within a runtime, and the result to be spawned or awaited there.
+/// Wraps a future so that the thread that wakes it may poll it. Call this within a runtime, and run the result there.
 pub fn eager<F>(future: F) -> impl Future<Output = F::Output> + Send + 'static
 where
     F: Future<Output: Send> + Send + 'static,
@@ -108,7 +107,7 @@ where
     Host { task, waker }
 }
 
-/// What the runtime polls. The future is dropped with it.
+/// The wrapper future that the runtime polls. Dropping it drops the inner future.
 struct Host<F: Future> {
     task: Arc<Task<F>>,
     waker: Waker,
@@ -116,7 +115,7 @@ struct Host<F: Future> {
 
 struct Task<F: Future> {
     state: State,
-    /// Locked by the thread that polls the future, and by the host at the end.
+    /// Locked by the thread that polls the future, and by `Host` when it takes the result or is dropped.
     stage: Mutex<Stage<F>>,
     host: AtomicWaker,
     runtime: Handle,
@@ -169,13 +168,13 @@ impl<F: Future> Task<F> {
         let polls_max = if self.is_eager { POLLS_MAX } else { 1 };
         let polled = self.state.poll(polls_max, || self.poll_future(waker));
         if polled == Polled::WokenAgain {
-            // It may be yielding, so it goes to the back of the runtime's queue.
+            // The task may be yielding, so send it to the back of the runtime's queue.
             self.host.wake();
         }
         polled == Polled::Ended
     }
 
-    /// Returns whether it has ended.
+    /// Polls the future once, catching a panic. Returns whether it has finished.
     fn poll_future(&self, waker: &Waker) -> bool {
         let mut stage = self.stage.lock();
         let mut context = Context::from_waker(waker);
@@ -222,7 +221,7 @@ impl<F: Future<Output: Send> + Send + 'static> Wake for Task<F> {
             waiting.push_back(Arc::clone(self) as Arc<dyn Run>);
             Some(())
         };
-        // A thread that is ending has no scope.
+        // `try_with` fails on a thread that is exiting. The runtime then gets the task.
         if !self.is_eager || SCOPE.try_with(take_on) != Ok(Some(())) {
             self.host.wake();
         }

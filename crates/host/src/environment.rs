@@ -11,7 +11,7 @@ use crate::{Connector, Disk, Threads};
 #[derive(Clone, derive_more::Debug)]
 #[debug("Environment")]
 pub struct Environment {
-    /// What this node may hold at one time.
+    /// The node's resource limits.
     pub budget: Arc<Budget>,
     /// The threads that run SQL and other work that blocks.
     pub threads: Arc<dyn Threads>,

@@ -1,4 +1,4 @@
-//! What a failure of the disk means.
+//! Classifies disk errors.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};

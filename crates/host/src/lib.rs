@@ -1,4 +1,4 @@
-//! What a node takes from its machine: threads, time, randomness, connections and durable files.
+//! A node's interface to the operating system: threads, time, randomness, connections and durable files.
 //!
 //! A node gets an [`Environment`] of handles and touches the machine through no other. So a simulation can replace them all.
 //!

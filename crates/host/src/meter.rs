@@ -1,4 +1,4 @@
-//! Adds up the load of each database, but only while somebody measures it. So a database keeps no counters.
+//! Sums the load of each database, but only while a measurement runs. So a database needs no permanent counters.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use parking_lot::Mutex;
 use tidemark_protocol::load::Load;
 
-/// Takes the figures of databases that are known by `K`.
+/// Collects load statistics per database, keyed by `K`.
 #[derive(Debug)]
 pub struct Meter<K> {
     is_on: AtomicBool,
-    /// The sums of the measurements that run, by their numbers.
+    /// The totals of each running measurement, keyed by its number.
     sums: Mutex<BTreeMap<u64, BTreeMap<K, Load>>>,
 }
 
-/// It gets all figures until it is dropped.
+/// A running measurement. It accumulates all load until it is dropped.
 #[derive(Debug)]
 pub struct Measurement<'m, K> {
     meter: &'m Meter<K>,
@@ -29,7 +29,7 @@ impl<K> Default for Meter<K> {
 }
 
 impl<K: Ord + Copy> Meter<K> {
-    /// Whether anybody measures. Ask this before finding figures out.
+    /// Whether a measurement is running. Check this before computing statistics.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.is_on.load(Relaxed)
@@ -54,7 +54,7 @@ impl<K: Ord + Copy> Meter<K> {
 }
 
 impl<K> Measurement<'_, K> {
-    /// Returns the sums.
+    /// Ends the measurement and returns each database's totals.
     pub fn end(self) -> BTreeMap<K, Load> {
         let sums = self
             .meter

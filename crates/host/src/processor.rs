@@ -1,14 +1,14 @@
-//! Tells a long job whether the processor is short, so that it should make way for others.
+//! Detects CPU saturation, so that long jobs can yield to other work.
 
 use std::time::{Duration, Instant};
 
 use crate::os::{process_time, thread_time, time_without_core};
 
-/// The use of the processor up to one moment, as one thread sees it.
+/// A sample of cumulative CPU usage, taken by one thread.
 #[derive(Clone, Copy, Debug)]
 pub struct ProcessorUse {
     at: Instant,
-    /// How long the other threads of the process have run.
+    /// The CPU time of the process's other threads.
     others: Duration,
     /// How long this thread has waited for a core.
     waited: Duration,
@@ -24,8 +24,8 @@ impl ProcessorUse {
         }
     }
 
-    /// Whether the node's other threads have used over half of its cores since `before`, or this one has waited for a core a quarter of the
-    /// time. A node that shares its machine with busy programs never gets half of the cores, so only the wait shows the shortage.
+    /// Whether the CPU was saturated since `before`: other threads used over half of `cores`, or this thread waited for a core a
+    /// quarter of the time. If other programs keep the machine busy, only the wait shows it.
     pub fn is_short_since(self, before: Self, cores: usize) -> bool {
         let time = self.at - before.at;
         let of_all_cores = time.saturating_mul(u32::try_from(cores).unwrap_or(u32::MAX));

@@ -28,7 +28,7 @@ use tidemark_protocol::env::Clock;
 
 use crate::timestamp;
 
-/// A wall clock that is this close to the time is used as it is, so that the node agrees with other programs on its machine.
+/// The wall clock is used directly while it is this close to the node's time, to agree with other local programs.
 const EXACT_MS: u64 = 100;
 const STEP_AFTER_MS: u64 = 2 * 60_000;
 const EXPIRY_DELAY_MS: u64 = 12 * 3_600_000;
@@ -36,7 +36,7 @@ const EXPIRY_DELAY_MS: u64 = 12 * 3_600_000;
 const STORE_EVERY_MS: u64 = 60_000;
 /// At most this many steps wait for the catalogue, and as many jumps are remembered. The newest stay.
 const STEPS_MAX: usize = 64;
-/// The time between two looks at the wall clock, in a node that has no voters to ask.
+/// The interval between comparisons with the wall clock, on a node that has no voters to compare with.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
 
 /// A node's time.
@@ -44,19 +44,19 @@ const COMPARE_EVERY: Duration = Duration::from_secs(2);
 #[debug("SteadyClock({state:?})")]
 pub struct SteadyClock {
     machine: Arc<dyn Clock>,
-    /// The time less the monotonic clock. It changes only while `state` is locked.
+    /// The node's time minus the monotonic clock. It changes only while `state` is locked.
     offset_ms: AtomicI64,
     state: Mutex<ClockState>,
 }
 
-/// What a clock remembers. Times are in milliseconds since 1970.
+/// The clock's persistent state. Times are in milliseconds since 1970.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ClockState {
     /// The time of the last comparison.
     now_ms: u64,
     /// The time just after the start, or after the last step.
     set_ms: u64,
-    /// The last time that was not in doubt, if the present one is.
+    /// While wall clocks contradict the node's time: the last time before they did.
     doubted_ms: Option<u64>,
     /// The time from which the last step back began.
     highest_ms: u64,
@@ -65,7 +65,7 @@ pub struct ClockState {
     /// How far expiry lags behind the time now, and how far it will once `waited_ms` reaches [`EXPIRY_DELAY_MS`].
     lags_ms: [u64; 2],
     waited_ms: u64,
-    /// These steps are not known to be in the catalogue.
+    /// The clock steps that are not yet known to be recorded in the catalogue.
     steps: Vec<ClockStep>,
     /// The last starts and steps, oldest first: the time just afterwards, and how far the time moved.
     jumps: Vec<(u64, i64)>,
@@ -80,7 +80,7 @@ pub struct ClockState {
     is_wall_wrong: bool,
 }
 
-/// What a node knows of its time before it started.
+/// The information about time that is left from the node's previous run.
 #[derive(Debug)]
 pub enum LastRun {
     /// The node has no data that could expire.
@@ -112,7 +112,7 @@ impl SteadyClock {
                 state.move_to(now_ms);
             }
             LastRun::Stored(mut stored) => {
-                // A wall clock that is behind a time which has passed is no more believed after a restart than before.
+                // Distrust a wall clock that is behind a time known to have passed, as before the restart.
                 if now_ms + TOLERANCE_MS < stored.now_ms.saturating_sub(stored.lags_ms[0]) {
                     now_ms = stored.now_ms;
                 }
@@ -164,7 +164,7 @@ impl SteadyClock {
         state.has_heard_others |= !others.is_empty();
         let Some(verdict) = state.judge(&walls, confirmed, voters) else {
             if !state.has_heard_others {
-                // Only its own wall clock had contradicted the time, and that has come back.
+                // Only this node's own wall clock had disagreed, and it agrees again.
                 state.doubted_ms = None;
             }
             return None;
@@ -206,7 +206,7 @@ impl SteadyClock {
         monotonic_ms.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed))
     }
 
-    /// Returns how far a clock is ahead at least, or behind. So a slow answer does not pass for a wrong clock.
+    /// Returns a clock's smallest possible offset, given the round trip, so that a slow response does not look like skew.
     fn ahead_ms(&self, read_ms: u64, asked_ms: u64, answered_ms: u64) -> i64 {
         let nearest_ms = read_ms
             .max(self.time_at(asked_ms))
@@ -233,7 +233,7 @@ impl SteadyClock {
         self.state.lock().has_led = true;
     }
 
-    /// Returns what this node tells other voters.
+    /// Returns the clock reading that this node sends to other voters.
     pub fn reading(&self) -> ClockReading {
         let state = self.state.lock();
         ClockReading {
@@ -331,7 +331,7 @@ impl ClockState {
             return Some(Verdict::Agreed(correction));
         }
         if is_overdue && !self.has_heard_others {
-            // The other voters are away, or too old to tell their clocks. So the only wall clock is the node's own.
+            // The other voters are unreachable, or their release reports no clocks. So use this node's own wall clock.
             return walls
                 .first()
                 .filter(|it| !agree(**it, 0))

@@ -17,17 +17,17 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Threads, panic_text};
 
-/// Jobs of one turn. Then other strands are let in.
+/// The most jobs that a strand runs before it yields its thread to other strands.
 const JOBS_PER_TURN: usize = 32;
 
-/// A job was not taken.
+/// Why a job was not queued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PostError {
-    /// The queue is at its bound.
+    /// The queue is full.
     #[error("{max} jobs are queued")]
     Full {
-        /// The bound.
+        /// The queue's capacity.
         max: usize,
     },
     /// An earlier job panicked.
@@ -47,13 +47,13 @@ pub struct Strand<T> {
 struct Inner<T> {
     threads: Arc<dyn Threads>,
     jobs_max: usize,
-    /// Called with the value at the end of each turn.
+    /// Called with the value after each batch of jobs, before the strand yields its thread.
     on_idle: fn(&mut T),
     state: Mutex<State<T>>,
 }
 
 struct State<T> {
-    /// `None` while a turn has it, and for good after a panic.
+    /// `None` while a thread runs jobs on the value, and permanently after a panic.
     value: Option<T>,
     jobs: VecDeque<Job<T>>,
     scheduled: bool,
@@ -80,13 +80,13 @@ impl<T> fmt::Debug for Strand<T> {
 }
 
 impl<T: Send + 'static> Strand<T> {
-    /// Makes `value` an actor whose queue holds `jobs_max` jobs of [`Strand::try_post`].
+    /// Creates a strand that owns `value`. [`Strand::try_post`] fails once `jobs_max` jobs are queued.
     pub fn new(value: T, threads: Arc<dyn Threads>, jobs_max: usize) -> Self {
         Self::with_on_idle(value, threads, jobs_max, |_| {})
     }
 
-    /// Like [`Strand::new`], for a value that defers work from job to job: `on_idle` is called when its thread is about to
-    /// leave it, because no job waits or because others are let in. The next may be long in coming.
+    /// Like [`Strand::new`], for a value that defers work across jobs. `on_idle` is called before the strand gives up its thread,
+    /// because the queue is empty or its turn is over. The next turn may be much later.
     pub fn with_on_idle(
         value: T,
         threads: Arc<dyn Threads>,
@@ -115,12 +115,12 @@ impl<T: Send + 'static> Strand<T> {
         Inner::push(&self.inner, Box::new(job), usize::MAX)
     }
 
-    /// Queues a job unless the queue is at its bound.
+    /// Queues a job unless the queue is full.
     pub fn try_post(&self, job: impl FnOnce(&mut T) + Send + 'static) -> Result<(), PostError> {
         Inner::push(&self.inner, Box::new(job), self.inner.jobs_max)
     }
 
-    /// Jobs queued.
+    /// Returns the number of queued jobs.
     pub fn len(&self) -> usize {
         self.inner.state().jobs.len()
     }
@@ -130,7 +130,7 @@ impl<T: Send + 'static> Strand<T> {
         self.len() == 0
     }
 
-    /// Whether no job is queued, none runs, and no thread is about to look for one.
+    /// Whether the strand is idle: no job is queued or running, and no thread is scheduled for it.
     pub fn is_at_rest(&self) -> bool {
         !self.inner.state().scheduled
     }
@@ -169,7 +169,7 @@ impl<T: Send + 'static> Inner<T> {
         this.threads.run(Box::new(move || Self::turn(&turn)));
     }
 
-    /// Runs some jobs, then either rests or queues up again.
+    /// Runs a batch of jobs, then reschedules the strand if more are queued.
     fn turn(this: &Arc<Self>) {
         let Some(mut value) = this.state().value.take() else {
             return;
@@ -194,8 +194,7 @@ impl<T: Send + 'static> Inner<T> {
         }
     }
 
-    /// The value may be half changed: it goes, and so do the jobs that wait, whose own answers to
-    /// whoever posted them break off as they are dropped.
+    /// Poisons the strand after a panic, since the value may be inconsistent. Queued jobs are dropped, which closes their reply channels.
     fn poison(&self, panic: &(dyn Any + Send)) {
         let message = panic_text(panic);
         tracing::error!(message, "a job panicked: its strand takes no more");

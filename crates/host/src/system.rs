@@ -1,4 +1,4 @@
-//! The real world behind the handles: this machine's clock and its randomness.
+//! The real system clock and random number source.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,7 +11,7 @@ impl Clock for SystemClock {
     fn unix_ms(&self) -> u64 {
         #[allow(clippy::disallowed_methods)] // this is the handle that all others take
         let now = SystemTime::now();
-        // A clock before 1970 is as wrong as one at 1970.
+        // Treat a time before 1970 as 1970: both are wrong anyway.
         let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }

@@ -1,4 +1,4 @@
-//! The background tasks of a node. The node ends when one of them fails.
+//! The background tasks of a node. The node shuts down when one of them fails.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -20,7 +20,7 @@ pub struct TaskFailure {
 impl TaskFailure {
     /// Runs `work`, and turns its panic into a failure of the task with this name.
     pub async fn catch(task: &'static str, work: impl Future<Output = ()>) -> Result<(), Self> {
-        // The node ends after a panic, so no code relies on what the task left half done.
+        // The node shuts down after a panic, so no code relies on what the task left half done.
         let ended = AssertUnwindSafe(work).catch_unwind().await;
         ended.map_err(|panic| Self {
             task,
@@ -56,7 +56,7 @@ impl Tasks {
         running.iter().for_each(JoinHandle::abort);
     }
 
-    /// Waits until all spawned tasks have returned. The caller has told them to stop.
+    /// Waits until all spawned tasks have returned. The caller must have signalled them to stop.
     pub async fn join(&self) {
         let running = std::mem::take(&mut *self.running.lock());
         for task in running {
@@ -72,7 +72,7 @@ impl Tasks {
         work: F,
     ) -> impl Future<Output = ()> + use<F> {
         let tasks = self.clone();
-        // Boxed, because each `async` frame around it would hold it once more.
+        // Boxed, because each enclosing `async` frame would otherwise store another copy of the future.
         let work = Box::pin(work);
         async move {
             if let Err(TaskFailure { task, cause }) = TaskFailure::catch(task, work).await {

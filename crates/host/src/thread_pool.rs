@@ -1,15 +1,14 @@
-//! SQL threads that are woken as seldom as can be.
+//! The SQL thread pool, which minimises thread wake-ups.
 //!
-//! Most jobs take some tens of microseconds, less than waking a thread, and a few block for seconds. A general pool, such
-//! as tokio's, wakes a thread for each job. Here one thread at a time is on its way to the queue. When it takes a job and
-//! leaves others there, it calls the next thread. The thread that rested last is called first: its caches are warm, and
-//! the others end in time.
+//! Most jobs take some tens of microseconds, less than waking a thread, and a few block for seconds. A general pool, such as tokio's,
+//! wakes a thread for each job. Here only one wake-up is pending at a time. A thread that takes a job wakes the next thread if more
+//! are queued. The most recently idle thread is woken first: its caches are warm, and the others time out.
 //!
 //! These threads have a lower priority than the others. Dozens of them may be ready to run, and with equal shares the runtime's
 //! few threads, which carry the voters' heartbeats, would wait for a core longer than the lease lasts. A thread that a job
 //! starts inherits the lower priority.
 //!
-//! Invariant: while jobs wait, a thread is on its way, or all that there may be are at work.
+//! Invariant: while jobs wait, a wake-up is pending, or the pool is at its limit and all threads are busy.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,7 +23,7 @@ use crate::budget::{Holder, Pool, Reservation};
 use crate::os::{set_thread_niceness, thread_niceness};
 use crate::threads::Threads;
 
-/// A thread ends after resting for so long.
+/// A thread exits after being idle for this long.
 const REST_MAX: Duration = Duration::from_secs(10);
 /// This is added to the nice value. Each thread then gets a third of the share of a runtime's thread. With much more, busy
 /// programs on the same machine would starve SQL.
@@ -44,17 +43,17 @@ struct Shared {
 }
 
 struct State {
-    /// Bounded by those who queue them: a strand has one here, a read holds a turn.
+    /// The queued jobs. Callers bound the queue: a strand queues at most one job, and a read holds a permit.
     jobs: VecDeque<Job>,
     resting: Vec<Thread>,
-    /// Counts the threads that run or rest.
+    /// Counts all threads, busy or idle.
     threads: Reservation,
     /// A thread was woken or started, and has not looked at the queue yet.
     is_called: bool,
 }
 
 impl ThreadPool {
-    /// Each thread is reserved from `threads`, which nobody else may use.
+    /// Creates a pool that reserves each thread from `threads`. Nothing else may reserve from it.
     pub fn new(threads: Pool) -> Self {
         Self(Arc::new(Shared {
             runtime: Handle::current(),
@@ -87,7 +86,7 @@ impl Shared {
         self.state.lock()
     }
 
-    /// Restores the invariant. Releases the lock first, which the thread that is called needs at once.
+    /// Wakes or starts a thread if jobs are queued and no wake-up is pending. Unlocks first, as that thread needs the lock.
     fn call(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         if state.jobs.is_empty() || state.is_called {
             return;
@@ -134,7 +133,7 @@ impl Shared {
         }
     }
 
-    /// Waits to be called. `None`: this thread ends.
+    /// Parks this thread until it is woken. `None`: the idle timeout has passed, and the thread must exit.
     fn rest<'s>(&'s self, mut state: MutexGuard<'s, State>) -> Option<MutexGuard<'s, State>> {
         let (own, since) = (thread::current().id(), Instant::now());
         state.resting.push(thread::current());
@@ -158,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    /// The second thread is started by the first, and must not be lowered twice.
+    /// The second thread is started by the first, and its priority must not be lowered twice.
     #[tokio::test]
     async fn all_jobs_run_at_one_lower_priority() {
         let own = thread_niceness();
@@ -178,7 +177,7 @@ mod tests {
         assert_eq!(thread_niceness(), own);
     }
 
-    /// Each round needs all threads at once: a call that is lost, or a thread that a panic ended, stops it.
+    /// Each round needs all threads at once, so a lost wake-up or a thread killed by a panic would block it.
     #[tokio::test]
     async fn no_job_waits_behind_one_that_blocks() {
         const THREADS: usize = 5;

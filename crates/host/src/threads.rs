@@ -1,4 +1,4 @@
-//! The threads that run SQL, as a handle.
+//! The trait for the threads that run SQL, which a simulation replaces.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -13,8 +13,8 @@ pub trait Threads: Send + Sync + 'static {
     /// Runs `job` on some thread, soon. Jobs may block.
     fn run(&self, job: Box<dyn FnOnce() + Send>);
 
-    /// Has a job wait for what comes from outside: the network, or another job. A simulation, in which one thread
-    /// runs at a time, lets others run meanwhile.
+    /// Blocks a job on an external event, such as the network or another job. A simulation, in which one thread runs at a time, lets
+    /// others run meanwhile.
     fn wait(&self, mut until: Pin<&mut (dyn Future<Output = ()> + Send)>) {
         let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
         let mut context = Context::from_waker(&waker);
@@ -24,7 +24,7 @@ pub trait Threads: Send + Sync + 'static {
     }
 }
 
-/// What `future` comes to, waited for in a job on `threads`.
+/// Blocks a job that runs on `threads` until `future` completes, and returns its output.
 pub fn wait_on<T: Send>(threads: &dyn Threads, future: impl Future<Output = T> + Send) -> T {
     let mut output = None;
     threads.wait(pin!(async {
@@ -46,14 +46,14 @@ pub fn block_until<T>(deadline: Instant, future: impl Future<Output = T>) -> Opt
     }
 }
 
-/// Runs something that blocks on `threads`. `None` if it panicked, or if nothing runs any more.
+/// Runs a blocking job on `threads`. `None` if it panicked, or if the threads have shut down.
 pub async fn on_thread<T: Send + 'static>(
     threads: &dyn Threads,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     let (done, result) = oneshot::channel();
     threads.run(Box::new(move || {
-        // The caller may have gone.
+        // The caller may have dropped the receiver.
         let _ = done.send(job());
     }));
     result.await.ok()

@@ -5,7 +5,7 @@ use axum::http::request::Parts;
 use tidemark_gateway::http::paths::{check_database, outside_path};
 use tidemark_protocol::Failure;
 
-/// Comes with requests to a database that its client believes to be encrypted.
+/// Turso's clients send this header for a database that they expect to be encrypted.
 const ENCRYPTION_KEY: HeaderName = HeaderName::from_static("x-turso-encryption-key");
 
 /// Returns the name of a request's database, after checking it. `in_path` is the name in the path, if that has one.

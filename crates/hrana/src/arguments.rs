@@ -57,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    /// Binds what `stmt` has to parameters `?`, `:a` and `@b`.
+    /// Binds the arguments of `stmt` to the parameters `?`, `:a` and `@b`.
     fn bound(stmt: &str) -> Result<Vec<Value>, String> {
         let stmt = serde_json::from_str(stmt).unwrap();
         bind(&[None, Some(":a"), Some("@b")], &stmt, false).map_err(|refusal| refusal.message)

@@ -21,10 +21,10 @@ use super::classify::{Kind, certainly_reads};
 use super::stream::{Failed, JOURNAL_MODE, NOTHING, Ready, Stop, Stream, wanted};
 use super::wire::{Batch, Condition, Refusal, Step};
 
-/// What became of a step.
+/// The outcome of one step of a batch.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Outcome {
-    /// Its condition did not hold.
+    /// The step's condition was false.
     Skipped,
     Done(Bytes),
     Failed(Refusal),
@@ -41,11 +41,11 @@ impl From<Result<Bytes, Refusal>> for Outcome {
     }
 }
 
-/// A program, as far as it is known before it runs.
+/// The steps from a BEGIN to its COMMIT within one batch, which go to the node as one transaction.
 struct Program {
-    /// The steps that run if none fails, with what they run.
+    /// The index and statement of each step that runs if none fails.
     runs: Vec<(usize, Statement)>,
-    /// Why the next step cannot run at all.
+    /// Set if the step after `runs` is invalid, and so fails the whole transaction.
     broken: Option<Refusal>,
 }
 
@@ -95,9 +95,9 @@ pub(super) fn holds(condition: &Condition, outcomes: &[Outcome], is_autocommit: 
     }
 }
 
-/// Collects the program that begins with the next step. Adds the outcomes that its steps have if none fails, up to its
-/// COMMIT or the first step that cannot run. Returns `None` and adds nothing if the batch does not commit it, or if a
-/// read-only transaction may write: the leader decides those cases.
+/// Collects the transaction that begins with the next step. Adds the outcomes that its steps have if none fails, up to its COMMIT or
+/// the first step that cannot run. Returns `None` and adds nothing if the batch does not commit it, or if a read-only transaction may
+/// write: the leader decides those cases.
 fn program(
     stream: &Stream<'_>,
     batch: &Batch,
@@ -134,7 +134,7 @@ fn program(
                 outcomes.push(Outcome::Done(Bytes::from_static(JOURNAL_MODE.as_bytes())));
                 continue;
             }
-            // Within a transaction SQLite ignores it.
+            // SQLite ignores `PRAGMA foreign_keys` within a transaction.
             Kind::ForeignKeys(_) => {}
             Kind::Commit => {
                 outcomes.push(DONE);
@@ -148,7 +148,7 @@ fn program(
     None
 }
 
-/// Runs a program on the node, and corrects the outcomes that were expected.
+/// Runs a batch's transaction on the node, and replaces the predicted `outcomes` with the real ones.
 async fn transact(
     stream: &mut Stream<'_>,
     batch: &Batch,
@@ -182,7 +182,7 @@ async fn transact(
             let failed = statement.and_then(|statement| steps.get(statement).copied());
             outcomes.truncate(failed.unwrap_or(commit));
             outcomes.push(Outcome::Failed(refusal));
-            // If the transaction may have committed, the client must not hear that it was rolled back.
+            // If the transaction may have committed, do not report it as rolled back.
             stream.state.undone = !is_unknown;
         }
     }

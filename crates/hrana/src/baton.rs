@@ -4,10 +4,10 @@
 //! tidemark1 ' ' <bookmark, or '-'> [' ' <JSON of the stream's state>]
 //! ```
 //!
-//! A baton has the newest state of the database that the stream saw, its stored texts and its settings. So any node can
-//! continue the stream at any time, even after a restart, and nothing expires. Of an interactive transaction the baton
-//! has only the id and the step number, and the leader has the rest. The bookmark has the cluster's keyed check. The
-//! other parts need none, since a client could set them by ordinary requests anyway.
+//! A baton has the newest state of the database that the stream saw, its stored SQL texts and its settings. So any node can continue
+//! the stream at any time, even after a restart, and nothing expires. Of an interactive transaction the baton has only the id and the
+//! step number, and the leader has the rest. The bookmark is signed with the cluster's key. The other parts are not, since a client
+//! could set them by ordinary requests anyway.
 
 use std::collections::BTreeMap;
 
@@ -25,9 +25,9 @@ use super::wire::Refusal;
 
 const MAGIC: &str = "tidemark1";
 const NOTHING_SEEN: &str = "-";
-/// Texts that one stream may store. Clients count on 30 over HTTP, 100 over a WebSocket.
+/// The maximum number of SQL texts that a stream may store. Clients rely on 30 over HTTP, 100 over a WebSocket.
 const TEXTS_MAX: usize = 100;
-/// The bytes of all stored texts together. They travel with each request.
+/// The maximum total size of the stored SQL texts, which travel in the baton with each request.
 const TEXT_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -40,7 +40,7 @@ pub(super) struct Baton {
 /// What a stream keeps besides its bookmark.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct StreamState {
-    /// The stored texts, by number.
+    /// The SQL texts that the client has stored, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     texts: BTreeMap<i32, String>,
     /// Foreign keys are not enforced.
@@ -62,16 +62,16 @@ pub(super) struct StreamState {
     /// The interactive transaction, if one is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) open: Option<Open>,
-    /// How that transaction began, until it first reads or writes.
+    /// How to restart the open transaction. Cleared when it first reads or writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unused: Option<Unused>,
 }
 
-/// All that a transaction has done which has neither read nor written. Any leader can repeat it.
+/// The steps of a transaction that has not yet read or written. Any leader can replay them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Unused {
     pub(super) mode: Mode,
-    /// Its statements about savepoints. Each was one step.
+    /// The savepoint statements so far, one per step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) savepoints: Vec<String>,
 }
@@ -102,12 +102,12 @@ impl StreamState {
         self.keyless = self.settings.remove(FOREIGN_KEYS).is_some();
     }
 
-    /// Whether the stream's settings let such a transaction begin.
+    /// Whether a transaction may begin in `mode`. `PRAGMA query_only` forbids write transactions.
     pub(super) fn may_begin(&self, mode: Mode) -> bool {
         mode != Mode::Write || !self.settings.contains_key(QUERY_ONLY)
     }
 
-    /// Forgets what ends with a transaction.
+    /// Clears the state that lasts only for one transaction.
     pub(super) fn end_transaction(&mut self) {
         self.settings.remove(DEFER_FOREIGN_KEYS);
         self.savepoints = Savepoints::default();
@@ -161,7 +161,7 @@ pub(super) fn store(
     Ok(())
 }
 
-/// Refuses a request that is too large with its stored texts written out: a short one can name a long text many times.
+/// Refuses a request that is too large once its stored SQL is expanded: it can reference a long text many times.
 pub(super) fn check_expanded(bytes: usize, limits: &Limits) -> Result<(), Refusal> {
     let max = limits.body_bytes_max;
     if bytes <= max {
@@ -181,7 +181,7 @@ pub(super) fn write(seen: Option<&Bookmark>, state: &StreamState) -> String {
     format!("{MAGIC} {seen} {state}")
 }
 
-/// Parses a baton. The refusal of a foreign one has the text that clients expect.
+/// Parses a baton. An invalid one gets the error message that libSQL's clients expect.
 pub(super) fn read(baton: &str) -> Result<Baton, Failure> {
     let parts = || {
         let rest = baton.strip_prefix(MAGIC)?.strip_prefix(' ')?;

@@ -18,7 +18,7 @@ use tidemark_protocol::Bookmark;
 
 /// Each shard has its own lock, so that databases do not wait for one another.
 const SHARDS: usize = 16;
-/// Entries of one shard, about 100 bytes each. A full shard is emptied.
+/// The maximum number of entries per shard, about 100 bytes each. A full shard is cleared.
 const ENTRIES_MAX: usize = 8192;
 
 /// The newest bookmark of each token and database.
@@ -33,7 +33,7 @@ pub(crate) struct BookmarkCache {
 pub(crate) struct CacheKey(u64);
 
 impl BookmarkCache {
-    /// Takes the database's tag, which a bookmark has too. A node without a copy knows nothing else of the database.
+    /// Builds a key from the token and the database tag in a bookmark, which is all that a node without a copy has.
     pub(crate) fn key(&self, headers: &HeaderMap, tag: u32) -> CacheKey {
         let token = headers.get(AUTHORIZATION).map(|token| token.as_bytes());
         CacheKey(self.hasher.hash_one((token, tag)))
@@ -43,7 +43,7 @@ impl BookmarkCache {
         self.shard(key).get(&key.0).copied()
     }
 
-    /// Records a state, unless a newer one is known.
+    /// Caches a bookmark, unless a newer one is cached.
     pub(crate) fn note(&self, key: CacheKey, bookmark: Bookmark) {
         let mut shard = self.shard(key);
         if shard.len() >= ENTRIES_MAX && !shard.contains_key(&key.0) {
@@ -53,7 +53,7 @@ impl BookmarkCache {
         *newest = newer(*newest, bookmark);
     }
 
-    /// Forgets a state that the database does not have.
+    /// Evicts a bookmark that turned out to be invalid for the database.
     pub(crate) fn forget(&self, key: CacheKey) {
         self.shard(key).remove(&key.0);
     }

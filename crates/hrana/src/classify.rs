@@ -7,15 +7,15 @@ use tidemark_protocol::sql::{TokenKind, tokens};
 
 /// SQLite's bound on the number of a parameter. One beyond it is refused when it is compiled.
 const PARAMETERS_MAX: usize = 32_766;
-/// Parameters that are noted of one statement. No request can bring values for more.
+/// The maximum number of parameters recorded per statement. No request can hold more values.
 const NOTED_MAX: usize = 1 << 21;
-/// Tokens at the beginning of a statement that tell what it is: `ROLLBACK TRANSACTION x TO SAVEPOINT y`.
+/// The number of leading tokens that suffice to classify a statement, such as `ROLLBACK TRANSACTION x TO SAVEPOINT y`.
 const HEAD_TOKENS: usize = 8;
 
-/// What a statement does, as far as a stream has to know.
+/// The kinds of statement that a Hrana stream handles differently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
-    /// The stream passes it to SQLite unexamined.
+    /// An ordinary statement, which goes to SQLite as it is.
     Plain,
     Begin(Mode),
     /// COMMIT or END.
@@ -34,17 +34,17 @@ pub(super) enum Kind {
 /// One statement of a text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Statement<'t> {
-    /// Where it is in the text, without the semicolon.
+    /// The statement's byte range in the text, without the semicolon.
     pub(super) start: usize,
     pub(super) end: usize,
     pub(super) kind: Kind,
     pub(super) is_explain: bool,
-    /// The names of its parameters in SQLite's order, each with the character before it. `None` for `?`. Only the first
-    /// statement of a text has them: a text of several takes no values.
+    /// The parameter names in SQLite's order, with their prefix character, or `None` for `?`. Set only for the first statement of a
+    /// text, since a multi-statement text takes no arguments.
     pub(super) parameters: Vec<Option<&'t str>>,
 }
 
-/// Returns the statements of `sql` one by one, without what is blank. A text can have millions.
+/// Iterates lazily over the non-empty statements of `sql`, of which there can be millions.
 pub(super) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
     let mut tokens = tokens(sql);
     let mut is_first = true;

@@ -3,11 +3,11 @@
 //! 1. A read under the client's contract shows that this node is fresh enough. Otherwise the leader gets the request. If
 //!    no leader can be reached and the client named no contract, it gets this node's copy, and a comment near the top says so.
 //! 2. A SQL thread writes the export to the spool. The disk sets its pace, so a slow client holds no thread and no snapshot.
-//! 3. The answer follows that file while it grows.
+//! 3. The response streams that file while it grows.
 //!
-//! Only a whole dump ends with `COMMIT`. A failure within the first [`HELD_BYTES_MAX`] has a status of its own. After a later
-//! one the text ends with `ROLLBACK` and the connection breaks, for clients that look at neither the status nor the text. With
-//! HTTP/1.0 a broken connection looks like the end, so there the answer waits for the whole dump, and states its length.
+//! Only a whole dump ends with `COMMIT`. A failure within the first [`HELD_BYTES_MAX`] gets an HTTP error status. After a later one
+//! the text ends with `ROLLBACK` and the connection breaks, for clients that look at neither the status nor the text. With HTTP/1.0 a
+//! broken connection looks like the end, so there the answer waits for the whole dump, and states its length.
 
 use std::io;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ const HELD_BYTES_MAX: u64 = 1 << 20;
 const PIECE_BYTES: u64 = 256 << 10;
 /// The time that the export may take. The client may take longer to fetch it.
 const EXPORT_MAX: Duration = Duration::from_secs(600);
-/// The time for the last line of a failed dump to leave the buffers, before its connection is dropped.
+/// How long to let the last line of a failed dump flush before its connection is dropped.
 const LAST_LINE_WAIT: Duration = Duration::from_secs(1);
 
 const SQL: HeaderValue = HeaderValue::from_static("application/sql");
@@ -65,10 +65,10 @@ const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
 /// How far an export has come.
 #[derive(Default)]
 struct Progress {
-    /// The bytes of whole statements in its file. Only these are sent, so that the reason of a failure can follow them.
+    /// The file's length up to the last complete statement. No more is sent, so that an error message can follow.
     bytes: u64,
     end: Option<Result<(), Failure>>,
-    /// Keeps the file within the spool's bounds from the end of the export to the end of the answer.
+    /// Keeps the file counted against the spool's limits from the end of the export to the end of the response.
     _file: Option<Arc<SpoolFile>>,
 }
 
@@ -98,7 +98,7 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
                 .await
             {
                 Ok(()) => break (reader, seen, may_be_stale),
-                // The database has left this node since step 1.
+                // The database has left this node since `catch_up`, so route the request again.
                 Err(_) if gateway.names.resolve(&name).is_none() => {}
                 Err(failure) => return Err(failure),
             }
@@ -150,7 +150,7 @@ async fn spooled(gateway: &HranaGateway, dump: Response) -> Result<Response, Fai
     Ok(response)
 }
 
-/// Reads sqld's one parameter.
+/// Reads `preserve_row_ids`, the only dump parameter of libSQL's server.
 fn dump_options(head: &Parts) -> Result<DumpOptions, Failure> {
     let mut pairs = head.uri.query().unwrap_or_default().split('&');
     let keeps_rowids = match pairs.find_map(|pair| pair.strip_prefix("preserve_row_ids=")) {
@@ -167,16 +167,16 @@ fn dump_options(head: &Parts) -> Result<DumpOptions, Failure> {
     })
 }
 
-/// This says which node makes a dump.
+/// Which node produces a dump.
 enum DumpSource {
-    /// This node makes it, and has this state or a later one, as the client asked.
+    /// This node, at this bookmark or later, which is as fresh as the client requested.
     Fresh(DatabaseId, Bookmark),
-    /// This node makes it, because it reaches no leader. It has this state or a later one.
+    /// This node, at this bookmark or later, which may be stale because no leader is reachable.
     Stale(DatabaseId, Bookmark),
     Forwarded(Response),
 }
 
-/// Waits until this node has what a read of this client would see, or forwards the request.
+/// Waits until the local copy is as fresh as a read by this client requires, or forwards the request.
 async fn catch_up(
     gateway: &HranaGateway,
     caller: &Caller<'_>,
@@ -229,7 +229,7 @@ async fn catch_up(
         if is_alone {
             return Err(failure);
         }
-        // A client whose own write this node lacks has a bookmark here, and gets nothing older.
+        // Without a leader, fall back to the local copy, unless a cached bookmark requires the client's own writes.
         let no_leader = failure.kind == FailureKind::Unavailable && is_outage(&failure);
         if takes_any && no_leader && options.read == ReadContract::FirstPrimary {
             (options.read, options.on_miss) = (ReadContract::FirstUnconstrained, OnMiss::Stale);
@@ -279,12 +279,12 @@ async fn begin(
         let exported = exported.map_err(|failure| gateway.explain_move(database, failure));
         writer.lock().end(exported.map(drop));
     };
-    // The reader notices if the task vanishes.
+    // The task is detached. If it dies, the reader sees the progress channel close.
     drop(tokio::spawn(run));
     Ok(reader)
 }
 
-/// The export's side of the file.
+/// The writing end of a dump's spool file.
 struct Writer {
     /// `None` once the export has ended.
     file: Option<SpoolWriter>,
@@ -308,7 +308,7 @@ impl Writer {
         true
     }
 
-    /// Only the first call counts, so a full spool is reported and not the stop that it causes.
+    /// Records the export's result. The first call wins, so a full spool is reported instead of the abort that it causes.
     fn end(&mut self, end: Result<(), Failure>) {
         if let Some(file) = self.file.take() {
             self.progress.send_modify(|progress| {
@@ -321,7 +321,7 @@ impl Writer {
     }
 }
 
-/// The client's side of the file.
+/// The reading end of a dump's spool file, which feeds the response.
 struct Reader {
     file: DiskFile,
     sent_bytes: u64,
@@ -342,7 +342,7 @@ impl Reader {
         })
     }
 
-    /// Fails if the export does before the answer begins.
+    /// Waits until the response can start. Fails if the export fails before then.
     async fn wait_for_beginning(&mut self, is_held: bool) -> Result<(), Failure> {
         let held = if is_held { u64::MAX } else { HELD_BYTES_MAX };
         match self.wait_for_more_than(held).await? {
@@ -351,7 +351,7 @@ impl Reader {
         }
     }
 
-    /// Waits until the file is longer or the export has ended. Returns the file's length and that end.
+    /// Waits until the file is longer than `bytes` or the export has ended. Returns the length and any result.
     async fn wait_for_more_than(
         &mut self,
         bytes: u64,
@@ -402,7 +402,7 @@ impl Reader {
         warn!(kind = failure.kind.name(), %failure, "a dump broke off");
         let reason = failure.message.replace(['\n', '\r'], " ");
         let last = format!("ROLLBACK; -- this dump is incomplete: {reason}\n");
-        // Inside of a literal the reason could turn into SQL.
+        // Send the error only between statements: inside a string literal, its text could be run as SQL.
         let last = self.is_between_statements.then(|| Ok(last.into()));
         last.into_iter().chain([Err(failure)]).collect()
     }

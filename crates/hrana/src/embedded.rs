@@ -11,7 +11,7 @@
 //!
 //! Traps:
 //! - The client takes a 400 or 500 for an error only if its body has no `generation`.
-//! - `b` is only the client's plan, not a limit of its memory. The node sends whole transactions, even longer ones.
+//! - `b` is only a hint from the client, not a limit of its memory. The node sends whole transactions, even longer ones.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -46,7 +46,7 @@ use crate::api::{HranaGateway, Shared};
 /// An answer is held in memory up to this size, and in the spool beyond it.
 const HELD_BYTES_MAX: usize = 1 << 20;
 const PAGES: HeaderValue = HeaderValue::from_static("application/octet-stream");
-/// The same request has another answer a moment later.
+/// Forbids caching, because the response changes with each write.
 const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
 
 pub(crate) async fn info(gateway: Shared, path: PathParts, request: Request) -> Response {

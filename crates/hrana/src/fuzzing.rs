@@ -6,7 +6,7 @@ use crate::wire::{Message, Pipeline};
 pub fn hrana(bytes: &[u8]) {
     let _ = serde_json::from_slice::<Message>(bytes);
     if let Ok(pipeline) = serde_json::from_slice::<Pipeline>(bytes) {
-        // A node writes a WebSocket's request anew when it forwards it.
+        // Check the round trip, since a node re-serializes a WebSocket request when it forwards it.
         let again = serde_json::from_value(serde_json::json!(pipeline));
         assert_eq!(again.ok(), Some(pipeline));
     }

@@ -27,7 +27,7 @@ use crate::{baton, refusal, socket};
 /// The database in the path, if the route has one.
 pub(crate) type DatabaseInPath = Result<Option<Path<String>>, PathRejection>;
 
-/// Clients ask here whether the node speaks a version.
+/// The endpoint by which clients check that the node supports a Hrana version.
 pub(crate) async fn version() -> &'static str {
     "Hrana over HTTP"
 }
@@ -40,12 +40,12 @@ pub(crate) async fn cursor(gateway: Shared, path: DatabaseInPath, request: Reque
     run(&gateway, path, request, Form::Cursor).await
 }
 
-/// Runs a statement of version 1.
+/// Runs a statement sent with Hrana version 1.
 pub(crate) async fn execute(gateway: Shared, path: DatabaseInPath, request: Request) -> Response {
     run(&gateway, path, request, Form::Execute).await
 }
 
-/// Runs a batch of version 1.
+/// Runs a batch sent with Hrana version 1.
 pub(crate) async fn batch(gateway: Shared, path: DatabaseInPath, request: Request) -> Response {
     run(&gateway, path, request, Form::Batch).await
 }
@@ -105,9 +105,9 @@ pub(crate) async fn nameless(gateway: Shared, request: Request) -> Response {
 pub(crate) enum Form {
     Pipeline,
     Cursor,
-    /// A statement of version 1.
+    /// A statement in Hrana version 1.
     Execute,
-    /// A batch of version 1.
+    /// A batch in Hrana version 1.
     Batch,
 }
 

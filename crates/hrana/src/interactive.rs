@@ -3,9 +3,9 @@
 //! The leader holds the transaction. The baton has its id and the number of its steps, so the stream can continue at
 //! any node, which forwards its requests. Each step is taken once, so a used baton does not work again.
 //!
-//! If the node ends a transaction, later statements must not run outside it. They fail until the client sends ROLLBACK,
-//! or a COMMIT, which fails too. A COMMIT that was already on its way is different: the leader, or its successor, knows
-//! by the transaction's id whether it took effect.
+//! If the node ends a transaction, later statements must not run outside it. They fail until the client sends ROLLBACK, or a COMMIT,
+//! which fails too. A COMMIT that was already on its way is different: the leader, or its successor, looks up by the transaction's id
+//! whether it took effect.
 //!
 //! Uncommitted work has no effect. So if the node no longer leads, the whole request runs again at the new leader, and
 //! fails there if an earlier request has read or written in its transaction. A transaction that has done neither begins
@@ -27,7 +27,7 @@ use super::wire::Refusal;
 
 /// The result of a statement that returns nothing.
 const DONE: Bytes = Bytes::from_static(NOTHING.as_bytes());
-/// The bytes of statements about savepoints that a baton carries for an unused transaction.
+/// The most bytes of savepoint statements that a baton carries to restart a transaction that has not read or written.
 const REPEATED_BYTES_MAX: usize = 4 << 10;
 
 impl Stream<'_> {
@@ -106,7 +106,7 @@ impl Stream<'_> {
                 self.wrote = true;
                 return Ok(Ok(DONE));
             }
-            // The client may be able to mend this, for example a violated foreign key.
+            // The transaction may stay open, so that the client can fix the cause, such as a violated foreign key.
             Ok(StepResult::Refused { failure, is_open }) => (of_statement(&failure), is_open),
             Ok(StepResult::Ended(over)) => (of_the_end(over), false),
             Ok(StepResult::OutOfOrder | StepResult::Forward(_)) => (of_statement(&used()), false),
@@ -133,14 +133,13 @@ impl Stream<'_> {
         })
     }
 
-    /// Records that the transaction ended before its client ended it. Statements that are meant for it fail from now
-    /// on.
+    /// Marks the transaction as rolled back by the server. The client's further statements in it fail.
     fn mark_undone(&mut self) {
         self.abandon();
         self.state.undone = true;
     }
 
-    /// Forgets the stream's transaction, and has the node roll it back if it is still open.
+    /// Clears the stream's transaction, and rolls it back on the node if it is still open.
     fn abandon(&mut self) {
         if let Some(Open(transaction, _)) = self.state.open.take() {
             self.caller.abandon(self.database, transaction);
@@ -156,7 +155,7 @@ impl Stream<'_> {
         })
     }
 
-    /// Takes a step. If the transaction was lost before it read or wrote, it begins again first.
+    /// Runs a step. If the transaction was lost before it read or wrote, restarts the transaction first.
     async fn step_or_begin_again(
         &mut self,
         action: Action,
@@ -172,14 +171,14 @@ impl Stream<'_> {
             came = Box::pin(self.begin_again(open, &unused, action)).await;
         }
         if came.is_err() {
-            // Another node continues from the state before this step.
+            // Restore the state from before this step, since another node will continue from it.
             (self.state.open, self.state.unused) = (Some(open), Some(unused));
         }
         came
     }
 
-    /// Repeats the steps of an unused transaction, and then takes the step `action`. The transaction keeps its id and the
-    /// numbers of its steps, so a retry of this request still counts once.
+    /// Replays a transaction that has not yet read or written, then runs `action`. The transaction keeps its id and step numbers, so
+    /// a retry of this request still takes effect once.
     async fn begin_again(
         &mut self,
         Open(transaction, _): Open,
@@ -261,7 +260,7 @@ impl Stream<'_> {
         let Some(request) = self.statement_id() else {
             return self.gateway.forwarder.new_request_id();
         };
-        // The prefix keeps it apart from the ids of writes.
+        // The prefix keeps transaction ids distinct from the request ids of writes.
         let mut named = Md5::new();
         named.update(b"transaction");
         named.update(request.to_bytes());
@@ -270,7 +269,7 @@ impl Stream<'_> {
     }
 }
 
-/// Returns what the transaction has done after these statements, unless they read or write.
+/// Records a savepoint statement in `unused`. Returns `None` for anything else, as the transaction then cannot be replayed.
 fn still_unused(mut unused: Unused, statements: &[Statement]) -> Option<Unused> {
     let [Statement { sql, .. }] = statements else {
         return None;

@@ -30,10 +30,10 @@ use super::wire::{self, Batch, Refusal, Stmt};
 use crate::api::HranaGateway;
 use crate::bookmark_cache::{CacheKey, newer};
 
-/// Longest answer, which holds results of at most 64 MiB and one more.
+/// The largest response from another node: 64 MiB of results, plus the one result that exceeds that.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
-/// What a client asks of a stream.
+/// The payload of a Hrana request.
 pub(super) enum Work {
     Requests(Vec<wire::Request>),
     Cursor(Batch),
@@ -79,7 +79,7 @@ pub(super) struct Job<'r> {
     pub(super) work: &'r Work,
 }
 
-/// A job, with what it has learned in earlier tries.
+/// A job, with the state that carries over between its attempts.
 struct RoutedJob<'r> {
     job: &'r Job<'r>,
     /// It is false once the node has refused the bookmark from the cache or the baton.
@@ -119,7 +119,7 @@ impl Routable for RoutedJob<'_> {
                     }
                     return Ok(Attempt::Done(reply));
                 }
-                // The database was recreated or restored. The client did not ask for this bookmark, and need not know.
+                // The database was recreated or restored. The client did not request this bookmark, so retry without it.
                 Err(Stop::Failed(failure))
                     if !has_bookmark && self.trusts_bookmarks && is_of_bookmark(failure.kind) =>
                 {
@@ -148,7 +148,7 @@ impl Routable for RoutedJob<'_> {
         Reply::Http(response)
     }
 
-    /// Each statement and each transaction has an id that derives from the request's, so each counts once.
+    /// Retrying is safe: each statement and transaction is deduplicated by an id derived from the request id.
     fn extra_retry(&self) -> Option<ExtraRetry> {
         Some(ExtraRetry::HereIfElected)
     }

@@ -1,4 +1,4 @@
-//! Failures as libSQL's clients read them: in a result, and as the answer to a whole request.
+//! Converts failures to the errors that libSQL's clients expect, for one statement or for a whole request.
 
 use axum::response::Response;
 use serde::Serialize;
@@ -35,7 +35,7 @@ pub(super) fn of_statement(failure: &Failure) -> Refusal {
     if busy.contains(&failure.kind) {
         refusal("SQLITE_BUSY", text)
     } else if failure.kind == FailureKind::Deadline {
-        // A write that waited in vain for the writer is what SQLite calls busy.
+        // A write that timed out waiting for the writer maps to `SQLITE_BUSY`.
         if failure.cause == Some(Cause::WriterBusy) {
             refusal("SQLITE_BUSY", text)
         } else {
@@ -88,7 +88,7 @@ fn code(kind: FailureKind) -> String {
     if kind == FailureKind::Unauthenticated {
         "AUTH_JWT_INVALID".to_owned()
     } else if kind == FailureKind::Unknown {
-        // A lost answer must not look like a rollback.
+        // An unknown outcome gets its own code, so that clients do not take it for a rollback.
         "OUTCOME_UNKNOWN".to_owned()
     } else {
         kind.name().to_ascii_uppercase()
@@ -101,14 +101,14 @@ pub(super) fn of_request(failure: &Failure) -> Response {
     envelope::refused(envelope::status(failure), body, failure)
 }
 
-/// The answer to a request that was one statement, which failed.
+/// Builds the error response to a request that consisted of a single statement.
 pub(super) fn alone(refused: &Refusal) -> Response {
     let failure = Failure::new(FailureKind::Sql, refused.message.as_str());
     let body = body(&refused.message, &refused.code);
     envelope::refused(envelope::status(&failure), body, &failure)
 }
 
-/// Some clients read only `error`, and others the remaining fields.
+/// Builds an error body with the message twice: some clients read only `error`, others `message` and `code`.
 fn body(message: &str, code: &str) -> Vec<u8> {
     #[derive(Serialize)]
     struct Body<'a> {

@@ -1,8 +1,8 @@
 //! Finishes a request whose database moved to another cell after one of its statements had committed.
 //!
-//! The request cannot start over there: its earlier statements would see the effects of later ones. So this node sends the
-//! rest to the new owner, with the stream's baton, and joins the results. What has run is replaced by requests and steps that
-//! do nothing. Every statement thus keeps its place, from which its id derives, and a client's retry still counts once.
+//! The request cannot restart in the new cell: its earlier statements would see the effects of later ones. So this node sends the
+//! rest to that cell, with the stream's baton, and joins the results. Parts that have run are replaced by no-ops. Every statement
+//! thus keeps its index, from which its id derives, and a client's retry still takes effect once.
 
 use axum::http::HeaderName;
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use super::run_requests::batch_result;
 use super::stream::{Stop, Stream};
 use super::wire::{Batch, Condition, Refusal, Request, Step, Stmt};
 
-/// The place at which a text of statements continues. As a batch, its transactions would get other ids.
+/// The statement at which a `sequence` request resumes. Resending it as a batch would change its transaction ids.
 const RESUME: HeaderName = HeaderName::from_static("tidemark-resume");
 
 /// The value of a request's response, if it has one.
@@ -55,7 +55,7 @@ struct Steps<'a> {
     step_errors: Vec<Option<Refusal>>,
 }
 
-/// Runs `first`, whose first steps had the outcomes `done`, and then `later`. Returns a result for each.
+/// Sends the rest of `first` (after the steps in `done`) and `later` to the new cell. Returns a result for each.
 pub(super) async fn of_requests(
     job: &Job<'_>,
     stream: &mut Stream<'_>,
@@ -94,7 +94,7 @@ pub(super) fn statements_done(stream: &Stream<'_>) -> Option<usize> {
         .filter(|_| at.parse() == Ok(stream.place.0))
 }
 
-/// Runs a batch that is a whole request. If its database moves meanwhile, the new owner also runs `later`.
+/// Runs a batch that is a whole request. If its database moves meanwhile, the new cell also runs `later`.
 pub(super) async fn whole_batch(
     job: &Job<'_>,
     stream: &mut Stream<'_>,
@@ -111,7 +111,7 @@ pub(super) async fn whole_batch(
     }
 }
 
-/// Returns a batch that skips the steps which are done, and whose conditions know their outcomes.
+/// Returns a batch that skips the finished steps, and has their outcomes as constants in its conditions.
 fn rest_of(batch: &Batch, done: &[Outcome]) -> Batch {
     let skipped = Step {
         condition: Some(constant(false)),
@@ -168,7 +168,7 @@ fn joined(mut done: Vec<Outcome>, rest: &Performed, count: usize) -> Vec<Outcome
     done
 }
 
-/// Returns a result for `first` and for each of `later`. The box ends the recursion of the futures' types.
+/// Sends `first` and `later` to the new cell, and returns a result for each. Boxed, as the future is recursive.
 fn send<'a>(
     job: &'a Job<'_>,
     stream: &'a mut Stream<'_>,
@@ -195,7 +195,7 @@ async fn exchange(
     stream: &mut Stream<'_>,
     requests: Vec<Request>,
 ) -> Result<Vec<Performed>, Refusal> {
-    // The name may belong to another database by now. The hint saves a look-up of the UUID.
+    // Route by UUID, since the name may have been reused. Seeding the directory saves a lookup.
     let (uuid, directory) = (stream.database.to_string(), &job.gateway.directory);
     let names = job.name.parse::<DatabaseId>().is_err().then(|| Names {
         uuid: stream.database,
@@ -212,7 +212,7 @@ async fn exchange(
         work: &Work::Requests(requests),
         ..*job
     };
-    // This makes no circle, because each node that sends a remainder has run a statement.
+    // Forwarding again cannot loop forever, because each node that sends a remainder has run a statement.
     let options = RequestOptions {
         forwarded: false,
         ..stream.options

@@ -44,10 +44,9 @@ pub(super) fn parts(result: &Bytes) -> Parts<'_> {
     serde_json::from_slice(result).expect("a result has these parts")
 }
 
-/// Updates the counters from a repeated answer, which lacks the connection's state. Changes by triggers and foreign
-/// keys are missing from it.
+/// Updates the counters from a replayed answer, which lacks the connection's state and the changes made by triggers and foreign keys.
 pub(super) fn count_again(counters: &mut Counters, results: &Bytes) {
-    /// A statement's result, or the sum of a text.
+    /// A statement's result, or the totals of a script.
     #[derive(Deserialize)]
     struct Counted {
         #[serde(default)]
@@ -61,7 +60,7 @@ pub(super) fn count_again(counters: &mut Counters, results: &Bytes) {
         last_row_id: i64,
     }
     let all: Vec<Counted> = serde_json::from_slice(results).unwrap_or_default();
-    // An answer that was too long to keep tells nothing. 0 is better than the rowid of an older row.
+    // The results were too large to store, so the rowid is unknown. 0 is better than the rowid of an older row.
     if all.is_empty() {
         counters.last_insert_rowid = 0;
     }

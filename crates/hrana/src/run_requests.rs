@@ -16,7 +16,7 @@ use super::stream::{Stop, Stream};
 use super::wire::{Batch, Refusal, Request};
 use super::{batch, baton, results};
 
-/// Room for the answer of a point read.
+/// The initial capacity of a response body, enough for a point read.
 const BODY_BYTES: usize = 1024;
 
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");

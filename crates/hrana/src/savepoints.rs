@@ -1,7 +1,6 @@
 //! A transaction that a SAVEPOINT began, in place of a BEGIN. It commits when that savepoint is released.
 //!
-//! The node knows only transactions that were begun. So the stream keeps the names of such a transaction's savepoints, in
-//! order to tell which RELEASE is its COMMIT.
+//! The node supports only explicit BEGIN and COMMIT. So the stream tracks the savepoint names, to recognize which RELEASE commits.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,7 @@ use super::refusal::refusal;
 use super::stream::{Stop, Stream};
 use super::wire::Refusal;
 
-/// The bytes of all names together. They travel with each request.
+/// The maximum total size of the savepoint names, which travel in the baton with each request.
 const NAME_BYTES_MAX: usize = 64 << 10;
 
 impl Stream<'_> {
@@ -61,7 +60,7 @@ pub(super) enum Step {
 }
 
 impl Step {
-    /// Reads one statement. `None`: SQLite will say what is wrong with it.
+    /// Parses a savepoint statement. Returns `None` if it is malformed, which leaves the error to SQLite.
     pub(super) fn read(sql: &str) -> Option<Self> {
         let words = tokens(sql).filter(|token| !token.ends_statement);
         let words: Vec<String> = words.take(7).map(|token| plain(token.text)).collect();
@@ -96,7 +95,7 @@ impl Savepoints {
         matches!(step, Step::Release(name) if self.find(name) == Some(0))
     }
 
-    /// Refuses a savepoint for whose name there is no room.
+    /// Refuses a new savepoint if the names would exceed `NAME_BYTES_MAX`.
     fn check_room(&self, step: &Step) -> Result<(), Refusal> {
         let Step::Set(name) = step else {
             return Ok(());
@@ -122,7 +121,7 @@ impl Savepoints {
         self.0.truncate(kept.unwrap_or(self.0.len()));
     }
 
-    /// A name stands for the newest savepoint that has it.
+    /// Returns the index of the newest savepoint with this name.
     fn find(&self, name: &str) -> Option<usize> {
         self.0.iter().rposition(|known| known == name)
     }

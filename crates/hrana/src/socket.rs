@@ -3,9 +3,9 @@
 //! Each request is a [`Job`](super::job::Job), as over HTTP: its token is checked, it counts against the limits, and it
 //! may be forwarded. On a socket, streams have numbers instead of batons, and stored texts belong to the connection.
 //!
-//! The requests of one stream run in order, and those of different streams concurrently. A client whose `hello` was
-//! accepted is never cut off for being idle, since some clients do not reconnect; the node pings it. Any other socket
-//! is closed after [`HELLO_WAIT`], so that strangers cannot occupy the node's connections.
+//! The requests of one stream run in order, and those of different streams concurrently. A client whose `hello` was accepted is never
+//! cut off for being idle, since some clients do not reconnect; the node pings it. Any other socket is closed after [`HELLO_WAIT`],
+//! so that unauthenticated clients cannot occupy the node's connections.
 
 mod connection;
 mod exchange;
@@ -44,12 +44,12 @@ use crate::api::HranaGateway;
 const PROTOCOLS: [&str; 3] = ["hrana3", "hrana2", "hrana1"];
 /// Pings keep the connection open through firewalls.
 const PING_EVERY: Duration = Duration::from_secs(20);
-/// Bytes read at a time. The library clears as many before each read.
+/// The size of the read buffer, which the WebSocket library zeroes before each read.
 const READ_BYTES: usize = 4096;
-/// A larger answer goes in fragments.
+/// Responses larger than this are sent in fragments.
 const FRAGMENT_BYTES: usize = 64 << 10;
 
-/// Takes the connection over. `name` is that of the database, `head` the head of its request.
+/// Upgrades the connection to a WebSocket for the database `name`. `head` is the head of the upgrade request.
 pub(super) fn upgrade(
     gateway: Arc<HranaGateway>,
     name: String,
@@ -121,7 +121,7 @@ fn template(mut head: Parts) -> Parts {
     head
 }
 
-/// Reads and answers messages until the client goes or breaks the protocol.
+/// Reads and answers messages until the client disconnects or violates the protocol.
 async fn serve(socket: &mut Socket, connection: &mut Connection) {
     let mut pings = interval(PING_EVERY);
     let mut hello_due = std::pin::pin!(sleep_until(Instant::now() + HELLO_WAIT));
@@ -147,7 +147,7 @@ async fn serve(socket: &mut Socket, connection: &mut Connection) {
                 }
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => continue,
                 Some(Ok(Message::Close(_))) => {
-                    // The library has queued the answer to it. A client that is gone needs none.
+                    // Flush the close reply that the library has queued. A failure only means that the client is gone.
                     let _ = timeout(SEND_WAIT, socket.flush()).await;
                     return;
                 }
@@ -175,7 +175,7 @@ async fn send_text(socket: &mut Socket, mut text: Bytes) -> Option<()> {
     send(socket, fragment(text, kind, true)).await
 }
 
-/// After `None` the socket must be dropped.
+/// Sends a frame. Returns `None` on an error or timeout, after which the socket must be dropped.
 async fn send(socket: &mut Socket, frame: Message) -> Option<()> {
     match socket.get_ref().has_large_message() {
         true => Box::pin(timeout(SEND_WAIT, socket.send(frame)))

@@ -36,7 +36,7 @@ use super::wire::{Refusal, Stmt, Text};
 use crate::api::HranaGateway;
 use crate::bookmark_cache::newer;
 
-/// The counters that follow the rows of a statement that costs nothing. Some clients need all of them.
+/// The zeroed counters that end the result of a statement that the gateway handles. Some clients require all of them.
 macro_rules! no_figures {
     () => {
         concat!(
@@ -48,7 +48,7 @@ macro_rules! no_figures {
 
 /// The result of a statement that has none, such as BEGIN.
 pub(super) const NOTHING: &str = concat!(r#"{"cols":[],"rows":[],"#, no_figures!());
-/// The answer to `PRAGMA journal_mode`, whatever it asks for.
+/// The fixed result of `PRAGMA journal_mode`, whichever mode it requests.
 pub(super) const JOURNAL_MODE: &str = concat!(
     r#"{"cols":[{"name":"journal_mode","decltype":null}],"rows":[[{"type":"text","value":"wal"}]],"#,
     no_figures!(),
@@ -68,13 +68,13 @@ pub(super) enum Stop {
     Forward(Why),
     /// Nothing happened, and the whole request fails.
     Failed(Failure),
-    /// The database has left after a write of this request, and [`super::remainder`] must finish it. These are the outcomes
-    /// so far of the current batch or text.
+    /// The database moved to another cell after this request wrote, so [`super::remainder`] must finish the request. Holds the
+    /// outcomes so far of the current batch or sequence.
     Moved(Vec<Outcome>),
 }
 
 impl Stop {
-    /// Notes which steps came before the one that stopped.
+    /// Attaches the outcomes of the steps that ran before the stop.
     pub(super) fn after(self, done: &[Outcome]) -> Self {
         match self {
             Self::Moved(_) => Self::Moved(done.to_vec()),
@@ -86,12 +86,12 @@ impl Stop {
 /// The results of statements that were submitted together.
 pub(super) type Ran = Result<Vec<Bytes>, Failed>;
 
-/// Statements that were rolled back together.
+/// The failure of statements that were submitted together.
 pub(super) struct Failed {
     pub(super) refusal: Refusal,
     /// The index of the statement that failed. It is `None` if the commit failed.
     pub(super) statement: Option<usize>,
-    /// They may have taken effect after all.
+    /// The outcome is unknown: the statements may have committed.
     pub(super) is_unknown: bool,
 }
 
@@ -110,7 +110,7 @@ pub(super) struct Stream<'r> {
     pub(super) state: StreamState,
     /// BEGIN was refused, and what follows in this request was meant for its transaction.
     pub(super) not_begun: bool,
-    /// This request has taken a step in the open transaction, and its client has no baton for the next one yet.
+    /// This request has advanced the open transaction, and the client has not yet received the new baton.
     pub(super) is_mid_step: bool,
     /// The newest state that was read or written.
     pub(super) seen: Option<Bookmark>,
@@ -148,7 +148,7 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Reads a statement without running it.
+    /// Classifies a statement and binds its arguments, without running it.
     pub(super) fn ready(&self, stmt: &Stmt) -> Result<Ready, Refusal> {
         let sql = self.sql(&stmt.text)?;
         let one = only_statement(sql).map_err(not_one)?;
@@ -172,7 +172,7 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Runs a statement that is not part of a batch's program. `ready` is the result of [`Stream::ready`].
+    /// Runs one statement on its own. `ready` is the result of [`Stream::ready`].
     pub(super) async fn execute(
         &mut self,
         stmt: &Stmt,
@@ -204,7 +204,7 @@ impl<'r> Stream<'r> {
         Ok(done)
     }
 
-    /// Does what a statement of this kind asks for.
+    /// Runs a statement according to its kind.
     pub(super) async fn dispatch(
         &mut self,
         kind: Kind,
@@ -234,7 +234,7 @@ impl<'r> Stream<'r> {
             Kind::Rollback if rolled_back => Ok(known(NOTHING)),
             Kind::Rollback => Err(no_transaction("rollback")),
             Kind::ForeignKeys(enforced) => {
-                // Within a transaction SQLite ignores it.
+                // SQLite ignores `PRAGMA foreign_keys` within a transaction.
                 if !is_open {
                     self.state.keyless = !enforced;
                 }
@@ -274,7 +274,7 @@ impl<'r> Stream<'r> {
         })
     }
 
-    /// Runs a text of statements: all of them or none, unless it begins or ends a transaction that stays open.
+    /// Runs a multi-statement text atomically, unless it begins or ends a transaction that stays open.
     pub(super) async fn sequence(&mut self, text: &Text) -> Result<Result<(), Refusal>, Stop> {
         let sql = match self.sql(text) {
             Ok(sql) => sql.to_owned(),
@@ -302,7 +302,7 @@ impl<'r> Stream<'r> {
                     return self.one_by_one(&sql).await;
                 }
                 Kind::ForeignKeys(enforced) if !open => keyless = !enforced,
-                // In a file of SQL they do nothing.
+                // These PRAGMAs have no effect in a script.
                 Kind::ForeignKeys(_) | Kind::JournalMode => {}
             }
         }
@@ -432,7 +432,7 @@ impl<'r> Stream<'r> {
                 let failure = Failure::unavailable(text);
                 Ok(Err(self.failed(&failure)))
             }
-            // A baton cannot tell the new owner of a refused BEGIN.
+            // Continue in the database's new cell, unless a BEGIN was refused: the baton cannot carry that state.
             Err(failure) if self.wrote && !self.not_begun && self.has_left(&failure) => {
                 Err(Stop::Moved(Vec::new()))
             }
@@ -450,8 +450,8 @@ impl<'r> Stream<'r> {
         failure.kind == FailureKind::NoDatabase && self.gateway.directory.has_cells()
     }
 
-    /// Derives the id of the current statement from the client's request id and its place in the request. So a retry
-    /// counts each part once, even if other steps run than at the first try.
+    /// Derives the current statement's id from the request id and its index in the request. So each statement takes effect once, even
+    /// if a retry runs different steps than the first attempt.
     pub(super) fn statement_id(&self) -> Option<RequestId> {
         let request = self.options.request?;
         let (at, step) = self.place;
@@ -499,7 +499,7 @@ impl<'r> Stream<'r> {
 }
 
 impl Drop for Stream<'_> {
-    /// A client that left before its answer cannot continue its transaction.
+    /// Rolls back the transaction if the client disconnected mid-step, since it lacks the baton to continue.
     fn drop(&mut self) {
         if let Some(Open(transaction, _)) = self.state.open
             && self.is_mid_step
@@ -518,7 +518,7 @@ fn not_one(count: usize) -> Refusal {
     refusal("SQL_MANY_STATEMENTS", text)
 }
 
-/// Drops the rows of a result unless its statement wants them.
+/// Drops the rows of a result if the statement has `want_rows: false`.
 pub(super) fn wanted(stmt: &Stmt, result: Bytes) -> Bytes {
     match stmt.want_rows {
         Some(false) => without_rows(&result),
@@ -534,13 +534,13 @@ fn is_of_a_statement(kind: FailureKind) -> bool {
     )
 }
 
-/// The message is SQLite's own.
+/// Returns SQLite's error for a nested BEGIN.
 fn begun_before() -> Refusal {
     let text = "SQLite error: cannot start a transaction within a transaction";
     refusal("SQLITE_UNKNOWN", text)
 }
 
-/// The message is SQLite's own.
+/// Returns SQLite's error for a COMMIT or ROLLBACK outside a transaction.
 pub(super) fn no_transaction(verb: &str) -> Refusal {
     let text = format!("SQLite error: cannot {verb} - no transaction is active");
     refusal("SQLITE_UNKNOWN", text)

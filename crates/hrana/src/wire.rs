@@ -50,7 +50,7 @@ pub(crate) enum Request {
         #[serde(flatten)]
         text: Text,
     },
-    /// Store a text under a number.
+    /// Store an SQL text under an id.
     StoreSql {
         sql_id: i32,
         sql: String,
@@ -63,7 +63,7 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// Returns its `type`, which is also that of its response.
+    /// Returns the request's `type`, which its response shares.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Close => "close",
@@ -84,7 +84,7 @@ impl Request {
 pub(crate) enum Message {
     /// The token for the requests that follow.
     Hello(Option<String>),
-    /// A request, with the number by which it is answered.
+    /// A request, with the id that its response will carry.
     Request(i32, SocketRequest),
 }
 
@@ -92,9 +92,9 @@ pub(crate) enum Message {
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum SocketRequest {
     OpenStream(i32),
-    /// A request of this stream.
+    /// A request on the stream with this id.
     InStream(i32, Request),
-    /// Keep a text for all streams.
+    /// Store an SQL text for all streams of the connection.
     StoreSql(i32, String),
     CloseSql(i32),
     /// Run a batch whose results are fetched in pieces.
@@ -103,12 +103,12 @@ pub(crate) enum SocketRequest {
         cursor: i32,
         batch: Batch,
     },
-    /// Fetch at most so many entries of a cursor.
+    /// Fetch entries of a cursor: its id, and the maximum count.
     FetchCursor(i32, usize),
     CloseCursor(i32),
 }
 
-/// SQL, or the number under which the stream keeps it.
+/// An SQL text, or the id of a stored one.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Text {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,7 +127,7 @@ pub(crate) struct Stmt {
     pub(crate) args: Option<Vec<Argument>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) named_args: Option<Vec<NamedArgument>>,
-    /// Whether rows are wanted; they are unless this says no.
+    /// Whether to return rows. The default is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) want_rows: Option<bool>,
 }
@@ -139,7 +139,7 @@ pub(crate) struct NamedArgument {
     pub(crate) value: Argument,
 }
 
-/// Statements under conditions.
+/// A list of statements, each with an optional condition.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Batch {
     #[serde(deserialize_with = "bounded::steps")]
@@ -180,7 +180,7 @@ pub(crate) enum Condition {
     IsAutocommit,
 }
 
-/// A value as it is sent.
+/// An SQL value in Hrana's wire format.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "ValueFields", into = "ValueFields")]
 pub(crate) struct Argument(pub(crate) Value);
@@ -189,7 +189,7 @@ pub(crate) struct Argument(pub(crate) Value);
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub(crate) struct Refusal {
     pub(crate) message: String,
-    /// Some clients take an error without a code for a broken answer.
+    /// Always set, because some clients treat an error without a code as a malformed response.
     pub(crate) code: String,
     /// SQLite's extended code by name, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -243,7 +243,7 @@ mod tests {
         }
     }
 
-    /// A replica writes a WebSocket's request anew for the leader, which has the same limit on its size.
+    /// A replica re-serializes a WebSocket request for the leader, which has the same size limit.
     #[test]
     fn a_request_is_written_no_longer_than_it_was_read() {
         let sent = concat!(

@@ -14,7 +14,7 @@ pub fn environment(files: &[PathBuf]) -> anyhow::Result<Option<(String, &Path)>>
     let usual = FILES.iter().map(Path::new).filter(|_| files.is_empty());
     for path in usual.chain(files.iter().map(PathBuf::as_path)).rev() {
         let bytes = match std::fs::read(path) {
-            // Python's virtual environments are often folders of this name.
+            // Ignore a directory too: Python's virtual environments are often called `.env`.
             Err(error)
                 if files.is_empty()
                     && matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) =>
@@ -35,7 +35,7 @@ pub fn environment(files: &[PathBuf]) -> anyhow::Result<Option<(String, &Path)>>
     Ok(None)
 }
 
-/// Returns the last value of the variable.
+/// Returns the last value that a `.env` file's text gives to `CLOUDFLARE_ENV`.
 fn value(mut text: &str) -> Option<&str> {
     let line_end = |text: &str| text.find(['\r', '\n']).unwrap_or(text.len());
     let mut found = None;

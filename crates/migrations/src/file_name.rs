@@ -1,4 +1,4 @@
-//! What the name of a file in the folder of migrations says: its kind and its place in the order.
+//! Parses the name of a migration file into its kind and its sort order.
 
 /// A file whose name has one of these words may undo a migration.
 const DOWN: [&str; 4] = ["down", "undo", "rollback", "revert"];
@@ -14,7 +14,7 @@ const CONFLICT: [&str; 6] = [
     ".sync-conflict-",
     "_conflict-",
 ];
-/// Several tools run migrations in these languages between those in SQL.
+/// Extensions of programming languages in which other tools allow migrations, mixed with SQL ones.
 const PROGRAMS: [&str; 11] = [
     "cjs", "fizz", "go", "java", "js", "kt", "mjs", "py", "rb", "rs", "ts",
 ];
@@ -46,11 +46,11 @@ pub struct FileName {
     /// The path within the folder, with slashes.
     pub path: String,
     pub kind: Kind,
-    /// It is empty if the name has no number.
+    /// The parts of the version number. Empty if the name has none.
     pub version: Vec<u128>,
-    /// The words after the version, in lower case, without those for the direction.
+    /// The words after the version, in lower case, without direction words such as "up" and "down".
     pub words: Vec<String>,
-    /// How many words such as "down" it begins and ends with. They alone do not make it a file that undoes.
+    /// How many words such as "down" the name begins and ends with. They alone do not make it a down migration.
     pub(crate) down_words: usize,
 }
 
@@ -186,7 +186,7 @@ impl FileName {
 
     /// Whether the name is one that a copy of `original`, or of its folder, would get.
     pub(crate) fn is_copy_of(&self, original: &Self) -> bool {
-        // No other migration's name goes on after a whole `1_name.up` or `1_name.down`.
+        // Any non-letter suffix after a whole `1_name.up` or `1_name.down` marks a copy: no real migration is named so.
         let has_direction = matches!(original.kind, Kind::Up | Kind::Down);
         let is_free = has_direction && original.is_at_top();
         let is_addition =
@@ -225,7 +225,7 @@ fn is_copy_mark(end: &str) -> bool {
         || (end.starts_with(is_filler) && COPY.contains(&word.as_str()))
 }
 
-/// Turns `1_name.down - Copy` into `1_name.down`. Such a file undoes, even if its original is gone.
+/// Turns `1_name.down - Copy` into `1_name.down`. The copy is a down migration too, even if its original is gone.
 fn without_mark_after_down(name: &str) -> &str {
     let lower = name.to_ascii_lowercase();
     let found = DOWN.iter().flat_map(|word| lower.match_indices(*word));

@@ -24,11 +24,11 @@ const MATCHING: MatchOptions = MatchOptions {
 #[derive(Clone, Debug)]
 pub struct Folder {
     pub path: PathBuf,
-    /// wrangler's configuration has the database, so wrangler may apply these files too.
+    /// Whether the database is in wrangler's configuration, so that wrangler may apply these files too.
     pub is_wranglers: bool,
     /// Tells the user of a subfolder that cannot be read. The default prints nothing.
     pub note: fn(fmt::Arguments<'_>),
-    /// The pattern is relative to `path`.
+    /// wrangler's `migrations_pattern`, relative to `path`.
     pattern: Option<Pattern>,
 }
 
@@ -69,7 +69,7 @@ impl Folder {
         Ok(files)
     }
 
-    /// Returns the other files that look like migrations, except backups and the like of a file that is there.
+    /// Returns the files that look like migrations but have a wrong extension, except backups of an existing file.
     pub fn misnamed(&self) -> anyhow::Result<Vec<String>> {
         let paths = self.paths()?;
         let is_misnamed = |path: &&String| {
@@ -162,7 +162,7 @@ impl Folder {
 /// Reads a file of SQL.
 pub fn read_text(path: &Path) -> anyhow::Result<String> {
     let bytes = fs::read(path).with_context(|| format!("read '{}'", path.display()))?;
-    // This heeds a byte-order mark. PowerShell writes UTF-16 with one.
+    // `decode` honours a byte-order mark. PowerShell writes UTF-16 with one.
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
     ensure!(
         !is_malformed && !text.contains('\0'),

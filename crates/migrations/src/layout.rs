@@ -13,7 +13,7 @@ use crate::sections;
 
 /// drizzle-kit before 1.0 lists its migrations in this file.
 const JOURNAL: &str = "meta/_journal.json";
-/// In the record of a repeatable migration, this stands between the file's name and its checksum.
+/// Separates the file name from the checksum in the recorded name of a repeatable migration.
 pub const CHECKSUM_SIGN: &str = " #";
 /// A version from this number on is a year, a date or a time.
 const DATE_MIN: u128 = 2000;
@@ -22,33 +22,33 @@ const DATE_MIN: u128 = 2000;
 pub struct Layout {
     /// The migrations in their order.
     pub migrations: Vec<Member>,
-    /// The other SQL files, by the reason.
+    /// The SQL files that are not run, grouped by reason.
     pub left_out: BTreeMap<&'static str, Vec<String>>,
 }
 
 #[derive(Debug)]
 pub struct Member {
     pub file: FileName,
-    /// The name under which it is recorded.
+    /// The migration's name in the migrations table.
     pub name: String,
-    /// The records that its own replaces, because it is repeatable.
+    /// For a repeatable migration, the recorded names of its earlier runs, which the next run replaces.
     pub earlier_runs: Vec<String>,
-    /// Why it cannot be applied, and what to do.
+    /// If the migration cannot be applied: the reason, and what the user should do.
     pub objection: Option<String>,
-    /// It is a baseline that never runs here. It is pending because the files up to it may be missing.
+    /// Whether this is a Flyway baseline that cannot run here, but stays pending because files up to its version may be missing.
     pub is_out_of_reach: bool,
 }
 
-/// The folder's files, and what they show together.
+/// The folder's files and the database's applied migrations, from which the layout is computed.
 struct Survey<'a> {
     folder: &'a Folder,
     recorded: &'a [&'a str],
     /// What Tidemark or Flyway has applied.
     applied: Vec<FileName>,
     files: Vec<FileName>,
-    /// The files are those of a tool that, unlike wrangler, runs only numbered ones.
+    /// Whether the files belong to a tool that, unlike wrangler, runs only numbered files.
     is_of_other_tool: bool,
-    /// The file of Flyway that replaces all migrations up to its version in this database. It may be gone by now.
+    /// The Flyway baseline that replaces all migrations up to its version in this database. Its file may be deleted.
     baseline: Option<FileName>,
 }
 
@@ -121,7 +121,7 @@ impl<'a> Survey<'a> {
             Kind::Down | Kind::Program | Kind::Elsewhere => false,
         });
         let mut applied = Vec::from_iter(recorded.iter().copied().filter_map(FileName::of));
-        // Flyway's record counts under the name that the file has here.
+        // Map each file in Flyway's table to the file with the same base name in this folder.
         let as_here = |old: &FileName| {
             files
                 .iter()
@@ -192,7 +192,7 @@ impl<'a> Survey<'a> {
         match file.kind {
             Kind::Down => true,
             _ if self.originals(file).any(|it| self.undoes(it)) => true,
-            // refinery's U is a migration like V, and so has a version of its own.
+            // Flyway's `U` file undoes the `V` file of its version. refinery's is an ordinary migration, with its own version.
             Kind::Flyway('U') => peers.any(|it| it.kind == Kind::Flyway('V')),
             _ if file.down_words == 0 => false,
             Kind::Plain if file.version.is_empty() => true,
@@ -212,7 +212,7 @@ impl<'a> Survey<'a> {
         (self.files.iter()).filter(move |it| it.kind == Kind::Flyway(letter))
     }
 
-    /// Whether this is a baseline with versions that the database may lack, and that no other file brings.
+    /// Whether `baseline` is a Flyway baseline that covers versions which the database may lack, and no other file provides.
     fn is_out_of_reach(&self, baseline: &FileName) -> bool {
         let wanted = &baseline.version;
         let has_begun_later = self
@@ -224,7 +224,7 @@ impl<'a> Survey<'a> {
         }
         let mut done = self.applied.clone();
         done.retain(|it| matches!(it.kind, Kind::Flyway('V' | 'B')));
-        // A later version may be another folder's.
+        // Ignore a later version that has no file here: it may belong to another folder.
         done.retain(|it| it.version <= *wanted || self.has_file(&it.path));
         done.sort_by_cached_key(FileName::order);
         let reached = done.last().map_or(&[0][..], |it| &it.version);
@@ -234,14 +234,14 @@ impl<'a> Survey<'a> {
         let way = self.of_flyway('V').map(|it| &it.version[..]);
         let way = way.filter(|it| reached < *it && *it <= &wanted[..]);
         let way = Vec::from_iter([reached].into_iter().chain(way));
-        // A project begins each series with .1 if one of its earlier versions shows that, and none shows otherwise.
+        // Whether this part of the version restarts at 1 (1.5, then 2.1) rather than 0, judging by the earlier versions.
         let begins_with_one = |place: usize| {
             let earlier = self.of_flyway('V').filter(|it| it.version[..] <= *reached);
             let parts = earlier.chain(&done).map(|it| it.version.get(place));
             parts.min() == Some(Some(&1))
         };
         let follows = |before: &[u128], after: &[u128]| follows(before, after, begins_with_one);
-        // A gap says nothing in dates, or in numbers that have had gaps. Then the last applied file shows that none was pruned.
+        // Gaps are normal in dates, or if there were gaps before. In that case, assume no file was pruned if the last applied one exists.
         let has_had_gaps =
             reached[0] >= DATE_MIN || !done.is_sorted_by(|a, b| follows(&a.version, &b.version));
         let is_whole = has_had_gaps && self.files.iter().any(|it| it.version == reached);
@@ -252,7 +252,7 @@ impl<'a> Survey<'a> {
         self.files.iter().any(|it| it.path == path)
     }
 
-    /// Returns the recorded baseline, if it has this file's version and may be another folder's.
+    /// Returns the recorded baseline if it covers this file's version but is not in this folder.
     fn missing_baseline(&self, file: &FileName) -> Option<&str> {
         let is_in_doubt = file.kind == Kind::Flyway('V') && self.of_flyway('B').next().is_none();
         let baseline = self.baseline.as_ref();
@@ -260,7 +260,7 @@ impl<'a> Survey<'a> {
         baseline.map(|it| &*it.path)
     }
 
-    /// Flyway reads the settings for `V1__name.sql` from `V1__name.sql.conf`.
+    /// Fails if the file has Flyway settings (`V1__name.sql.conf`) that Tidemark cannot follow.
     fn check_flyway_settings(&self, file: &FileName) -> anyhow::Result<()> {
         let name = format!("{}.conf", file.path);
         if !matches!(file.kind, Kind::Flyway(_)) || !self.folder.path.join(&name).is_file() {
@@ -284,7 +284,7 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    /// Projects that use Prisma with wrangler keep each migration in both forms.
+    /// Whether a top-level file has the same SQL as `nested`. Projects that use Prisma with wrangler keep both.
     fn has_copy_at_top(&self, nested: &FileName) -> bool {
         let text = |file: &FileName| self.folder.read(&file.path).ok();
         let own = text(nested).unwrap_or_default();
@@ -293,7 +293,7 @@ impl<'a> Survey<'a> {
         at_top.filter_map(text).any(is_copy)
     }
 
-    /// Returns the files that drizzle-kit would run. wrangler does not heed them, so they do not count in its projects.
+    /// Returns the files in drizzle-kit's journal. In a wrangler project it returns none, as wrangler ignores the journal.
     fn journal(&self) -> anyhow::Result<Vec<String>> {
         #[derive(Deserialize)]
         struct Journal {
@@ -320,7 +320,7 @@ impl<'a> Survey<'a> {
 
     fn recorded_name(&self, file: &FileName) -> anyhow::Result<String> {
         let path = &file.path;
-        // Flyway knows a migration by its version, so people move old ones into a subfolder.
+        // A moved file keeps its recorded name. Flyway identifies migrations by version, so users move old ones to subfolders.
         let name = base_name(path);
         let is_moved = |old: &&&str| base_name(old) == name && !self.has_file(old);
         if file.kind == Kind::Flyway('V')
@@ -341,7 +341,7 @@ impl<'a> Survey<'a> {
         Ok(last.filter(is_same).unwrap_or(name))
     }
 
-    /// Returns the records of a repeatable migration, also those from before it moved to another subfolder.
+    /// Returns the recorded names of a repeatable migration, including those from before it moved to another subfolder.
     fn earlier_runs(&self, file: &FileName) -> Vec<String> {
         let is_its = |recorded: &&&str| {
             recorded.rsplit_once(CHECKSUM_SIGN).is_some_and(|(old, _)| {
@@ -472,7 +472,7 @@ mod tests {
         (directory, Folder::new(root, None).unwrap())
     }
 
-    /// `wanted` has the migrations in order. One that is refused begins with `!`. All other SQL files must be named.
+    /// Asserts that the migrations are `wanted`, in order, with `!` before a refused one, and that all other SQL files are reported.
     #[track_caller]
     fn check_after(recorded: &[&str], files: &[&str], wanted: &str) {
         let (_directory, folder) = folder(files);

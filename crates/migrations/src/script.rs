@@ -4,8 +4,7 @@
 //! drizzle-kit turns the keys off only for the first table that it rebuilds, and `defer_foreign_keys` stops no cascade.
 //! Such a `DROP TABLE` therefore runs with the keys off. The node checks all keys before it commits.
 //!
-//! The text only suggests which drops those are. Whether rows were lost or doubled is for the node to say, by
-//! `PRAGMA check_drops`.
+//! Finding these drops in the text is a heuristic. The node checks whether rows were lost or duplicated, with `PRAGMA check_drops`.
 
 use anyhow::ensure;
 use tidemark_protocol::connection_state::{FOREIGN_KEYS, is_on};
@@ -29,9 +28,9 @@ enum Step {
     Other,
 }
 
-/// Returns SQL that further statements can follow. Every statement stays on its line.
+/// Returns a migration's SQL, terminated so that more statements can be appended. Line numbers are preserved.
 pub fn prepare(text: &str) -> anyhow::Result<String> {
-    // An export that is cut off later has announced its last line, which the import then demands.
+    // Catch an export that is truncated within its header. The import detects later truncation by the missing last line.
     ensure!(
         text.is_empty() || ![FIRST_LINE, SECOND_LINE].concat().starts_with(text),
         "the file has only the beginning of an export, so it seems to be cut off: copy or export it again"
@@ -127,7 +126,7 @@ impl Step {
         let mut words: Vec<String> = Vec::new();
         for token in tokens(statement).take(HEAD_TOKENS) {
             if token.is(".") {
-                // The word before it names the schema.
+                // Drop the schema name before the dot.
                 words.pop();
             } else if !token.is_any(&["if", "not", "exists"]) {
                 words.push(unquoted(token.text).to_ascii_lowercase());
@@ -214,7 +213,7 @@ mod tests {
         assert!(prepare(&format!("{FIRST_LINE}DELETE FROM t;")).is_ok());
     }
 
-    /// A file that swallowed its record would be applied again and again.
+    /// If a file swallowed the appended INSERT that records it, it would be applied again and again.
     #[test]
     fn no_file_swallows_the_statement_that_follows_it() {
         let pieces =

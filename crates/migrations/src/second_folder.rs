@@ -1,8 +1,8 @@
-//! Finds the records that another folder has made in the same table.
+//! Finds the rows of the migrations table that belong to another folder.
 //!
-//! A project may apply a folder of seeds beside that of its schema, and number the files of each from 1. The table has only
-//! names, so each folder sees records without a file, as it would after a rename. Another folder explains such a record only
-//! if nothing speaks against that: neither the table, nor the names of the files, nor their SQL.
+//! A project may apply a folder of seeds besides its schema migrations, and number the files of each from 1. The table has only
+//! names, so each folder sees rows without a file, as it would after a rename. Such a row is attributed to another folder only if the
+//! table, the file names and the SQL are all consistent with that.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::folder::{Folder, is_searched};
 use crate::layout::Layout;
 use crate::sections::first_tokens;
 
-/// The other folder is looked for among so many, the nearest first.
+/// The maximum number of nearby folders to search, nearest first.
 const NEARBY_MAX: usize = 2000;
 /// A folder with one of these words in its name has files that no longer run.
 const ARCHIVE: [&str; 6] = ["archive", "archived", "archives", "backup", "bak", "old"];
@@ -26,13 +26,13 @@ const CHANGE_SCHEMA: [&str; 2] = ["alter", "create"];
 /// Recorded names, each with the other folder that has a file of that name.
 #[derive(Default, Debug)]
 pub struct Shared {
-    /// The records that the other folder has made.
+    /// Names that were applied from the other folder.
     pub theirs: BTreeMap<String, PathBuf>,
     /// Records that may also be the earlier name of a pending file.
     pub in_doubt: BTreeMap<String, PathBuf>,
     /// Names that both folders use for different SQL. Only one of the two files has run.
     pub clashes: BTreeMap<String, PathBuf>,
-    /// Such names, if nothing shows that the other folder uses this table.
+    /// Like `clashes`, but without evidence that the other folder uses this table.
     pub namesakes: BTreeMap<String, PathBuf>,
 }
 
@@ -133,8 +133,8 @@ pub fn records(own: &Folder, recorded: &[&str]) -> anyhow::Result<Shared> {
         if !fits {
             continue;
         }
-        // Seeds that count from 1 and are recorded in their order meet our numbers as a matter of course. Otherwise the last may
-        // never have run, and only have the name that one of our files had.
+        // Seeds that are numbered from 1 and recorded in order are expected to share our numbers. Otherwise the last seed may never
+        // have run, and its row may be the old name of one of our files.
         let counts_alone = migrations
             .first()
             .is_some_and(|it| it.file.version[..] <= [1][..])
@@ -177,7 +177,7 @@ fn has_seeds(folder: &Path, other: &Path) -> bool {
     words(folder, other).any(|word| word.contains("seed") || word.contains("fixture"))
 }
 
-/// Returns the words in the names of a folder and of its parent, in lower case. A folder that also holds `other` says nothing.
+/// Returns the lower-case words in the names of `folder` and its parent, skipping either if it contains `other`.
 fn words(folder: &Path, other: &Path) -> impl Iterator<Item = String> {
     let own = folder
         .ancestors()

@@ -1,4 +1,4 @@
-//! Reads the comments by which other tools direct a migration, and keeps only the part that migrates up.
+//! Parses other tools' directives in comments, such as `-- +goose Up`, and keeps only a migration's up section.
 
 use anyhow::{bail, ensure};
 use tidemark_convert::with_line_feeds;
@@ -29,9 +29,9 @@ const FILLERS: [&str; 21] = [
     "this",
     "to",
 ];
-/// With a description after them, these words may as well say what the migration itself does.
+/// Followed by a description, these words may describe the migration itself instead of how to undo it.
 const AMBIGUOUS: [&str; 3] = ["downgrade", "reverse", "revert"];
-/// A heading with only this description says that there is no SQL that undoes.
+/// A heading with only such a description, as in `-- Down: none`, means that no down section follows.
 const DENIALS: [&str; 7] = [
     "irreversible",
     "n/a",
@@ -46,7 +46,7 @@ const VERBS: [&str; 7] = [
     "alter", "create", "delete", "drop", "insert", "replace", "update",
 ];
 
-/// What a comment says. Tools read only those that begin with `--`.
+/// The directive or section heading in a comment. Tools read only comments that begin with `--`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mark {
     /// A tool's own mark, such as `+goose Up` or `migrate:up`.
@@ -61,7 +61,7 @@ enum Mark {
     Rollback,
     /// A statement ends here, with or without a semicolon.
     End,
-    /// The file needs this feature of its tool.
+    /// The file needs the named feature of another tool, which is not supported.
     Needs(&'static str),
 }
 
@@ -76,7 +76,7 @@ struct Piece<'t> {
 /// The part of a file that migrates up.
 #[derive(Debug)]
 pub struct Up {
-    /// Every statement stays on its line.
+    /// The SQL of the up section, with line numbers preserved.
     pub sql: String,
     /// Whether SQL was left out below a `-- Down`. Unlike a tool's own mark, that may be an ordinary comment.
     pub leaves_out_unmarked: bool,
@@ -89,7 +89,7 @@ pub fn up(text: &str) -> anyhow::Result<Up> {
     let mut sql = String::with_capacity(text.len());
     let (mut is_up, mut has_begun, mut has_sql) = (true, false, false);
     let mut leaves_out_unmarked = false;
-    // The line, and where in `sql` the statements begin that no mark has ended yet.
+    // `line` is the current line number. `start` is the offset in `sql` after the last mark that ended a statement.
     let (mut line, mut start) = (1, 0);
     for (index, piece) in pieces.iter().enumerate() {
         let rest = &pieces[index + 1..];
@@ -193,7 +193,7 @@ pub(crate) fn first_tokens(sql: &str) -> impl Iterator<Item = Token<'_>> {
     tokens(sql).filter(move |token| std::mem::replace(&mut is_first, token.ends_statement))
 }
 
-/// Whether a heading says more after a colon, on its own line or the next. It may then tell how to undo a step by hand.
+/// Whether a heading has text after a colon, on its line or the next. It may then be a note on undoing a step by hand.
 fn is_note(heading: &Piece<'_>, rest: &[Piece<'_>]) -> bool {
     let comments = rest.iter().take_while(|it| !it.has_sql).map(|it| it.text);
     let description = heading.text.split_once(':').map(|(_, own)| own);
@@ -218,8 +218,8 @@ fn only_adds(sql: &str) -> bool {
         })
 }
 
-/// Whether statements follow a heading. SQL that is commented out ends the part below any heading but `-- Down`, which some
-/// tools read.
+/// Whether statements follow a heading. Commented-out SQL ends the heading's section, except for `-- Down`, which some tools treat as
+/// a directive.
 fn heads_sql(heading: Mark, rest: &[Piece<'_>]) -> bool {
     let may_end = heading != Mark::PlainDown;
     let decides = |piece: &&Piece<'_>| piece.has_sql || (may_end && has_statement(piece.text));
@@ -286,7 +286,7 @@ impl Piece<'_> {
         matches!(self.mark, Some(Mark::Up | Mark::Down))
     }
 
-    /// Whether it is a comment that never ends, and seems to have statements in it.
+    /// Whether this piece is an unterminated block comment that seems to contain statements.
     fn hides_sql(&self) -> bool {
         self.is_comment
             && comment_closer(self.text) == Some("*/")

@@ -35,7 +35,7 @@ pub struct Binding {
     /// The configuration has several entries, and none is for the database.
     #[serde(skip)]
     is_ambiguous: bool,
-    /// The environment of the entry, in words for the user.
+    /// The entry's environment as a suffix for messages, such as ` (environment staging)`.
     #[serde(skip)]
     environment: Option<String>,
     /// The configuration has the database, at its top level or in any environment.
@@ -64,7 +64,7 @@ pub fn binding(
     let config = Config::read(path).with_context(|| path.display().to_string())?;
     let (name, source) = match environment {
         Some(name) => (name.to_owned(), String::new()),
-        // In a configuration without environments, wrangler too uses the top level whatever the variable says.
+        // Like wrangler, ignore `CLOUDFLARE_ENV` in `.env` files if the configuration has no environments.
         None if config.env.is_empty() => Default::default(),
         None => dotenv::environment(env_files)?
             .map(|(name, file)| (name, format!(", from {}", file.display())))
@@ -134,7 +134,7 @@ impl Config {
 }
 
 impl Binding {
-    /// Returns the database that the user means by `named`, which may be this binding.
+    /// Resolves `named` to a database: this entry's database if `named` is absent or is the binding's name.
     pub fn database<'a>(&'a self, named: Option<&'a str>) -> Option<&'a str> {
         if named.is_some() && named != self.binding.as_deref() {
             return named;
@@ -148,7 +148,7 @@ impl Binding {
         [self.database_name.as_deref(), self.database_id.as_deref()].contains(&Some(database))
     }
 
-    /// Returns the words for the environment if it has chosen the database, and fails if it contradicts `named`.
+    /// Returns the environment's message suffix if the environment selected the database. Fails if it contradicts `named`.
     ///
     /// A database that the configuration lacks, such as a branch, may get an environment's migrations. It must be named
     /// on the command line, because a variable is easily forgotten.

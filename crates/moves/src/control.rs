@@ -1,4 +1,4 @@
-//! What a client asks of the owner of a database: to start a move, to report on it, or to cancel it.
+//! Client requests to the cell that owns a database: start a move, report its status, or cancel it.
 
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ impl Leader {
         }
     }
 
-    /// `row` is the newest attempt.
+    /// Cancels the database's move if it is undecided. `row` is its newest move attempt.
     async fn cancel(
         &self,
         entry: &CatalogueEntry,
@@ -121,7 +121,7 @@ impl Leader {
         })
     }
 
-    /// If a write has found the database deleted or given, fails so that its new owner is asked.
+    /// If a write found the database deleted or moved away, fails so that the request goes to its new owner.
     async fn check_owned(
         &self,
         entry: &CatalogueEntry,
@@ -136,7 +136,7 @@ impl Leader {
         }
     }
 
-    /// Returns the newest attempt of a database. Fails if that has given it away, so that its new owner is asked.
+    /// Returns a database's newest move attempt. Fails if the database has left, so that the request goes to its new owner.
     async fn newest(&self, entry: &CatalogueEntry) -> Result<Option<MoveRow>, Failure> {
         let row = moves::newest_of_copy(&*self.voter, entry.id).await?;
         if row.as_ref().is_some_and(|row| row.state == RowState::Given) {
@@ -189,7 +189,7 @@ impl Leader {
             );
             return Err(Failure::bad_request(text));
         }
-        // The attempt is durable. The wait only lets the answer say what the target made of it.
+        // The attempt is durable already. Wait briefly, only so that the status can include the target's response.
         let wait = ASK_EVERY.min(deadline.remaining() / 2);
         let answered = timeout(wait, self.first_answer(row.target)).await;
         let status = self
@@ -208,7 +208,7 @@ impl Leader {
         Ok(status)
     }
 
-    /// Keeps the answer to a request that needs no new attempt. Its retry must not undo a later move.
+    /// Stores the answer to a start request that needs no new attempt, so that its retry cannot undo a later move.
     async fn start_nothing(
         &self,
         entry: &CatalogueEntry,
@@ -224,7 +224,7 @@ impl Leader {
         Ok(status)
     }
 
-    /// Commits an attempt. Returns its row and true, or the row of another one which came first and false.
+    /// Commits a move attempt, and returns its row and true. If another attempt came first, returns that row and false.
     async fn leave(
         &self,
         entry: &CatalogueEntry,
@@ -233,7 +233,7 @@ impl Leader {
     ) -> Result<(MoveRow, bool), Failure> {
         let pages = self.size(entry).await / PAGE_SIZE as u64;
         check_size(pages.try_into().unwrap_or(u32::MAX))?;
-        // A bookmark names the last four bytes of its database.
+        // The new local id keeps the UUID's last four bytes, by which bookmarks identify the database.
         let mut id = self.environment.random.bytes16();
         id[12..].copy_from_slice(&entry.uuid.tag().to_be_bytes());
         let attempt = LocalId::from_bytes(id);
@@ -323,7 +323,7 @@ impl Leader {
         })
     }
 
-    /// Returns zero for a database that cannot be read now. Its move waits, and reports why.
+    /// Returns the database's size, or zero if it cannot be read now. Its move then waits, and reports why.
     async fn size(&self, entry: &CatalogueEntry) -> u64 {
         let copy = self.copies.open(entry.id).await;
         copy.map_or(0, |copy| copy.file_size())

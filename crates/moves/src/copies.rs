@@ -23,9 +23,9 @@ pub trait MovableCopies: Debug + Send + Sync + 'static {
     /// Waits until all earlier writes are committed, and keeps later ones waiting.
     async fn hold(&self, term: Term, database: LocalId) -> Result<Held, Failure>;
 
-    /// Commits a record. It changes nothing unless its base is the committed position. After
-    /// `FailureKind::Unavailable` it is certainly not committed. `FailureKind::TooLarge` says that the voters have no room
-    /// for it. The last round cannot be cancelled, so it gets the room that is kept for writes to existing databases.
+    /// Commits a record. It changes nothing unless its base is the committed position. After `FailureKind::Unavailable` it is
+    /// certainly not committed. `FailureKind::TooLarge` means that the voters lack disk space. A move's last round cannot be
+    /// cancelled, so it may use the space reserved for writes to existing databases.
     async fn commit(&self, term: Term, record: Transaction, is_last: bool) -> Result<(), Failure>;
 
     /// Writes the catalogue while all members are known to lie in the jurisdiction. Fails with
@@ -37,22 +37,22 @@ pub trait MovableCopies: Debug + Send + Sync + 'static {
         statements: Vec<Statement>,
     ) -> Result<(), Failure>;
 
-    /// Prepares the history for the deletion of a given copy. Returns the statements that must precede it.
+    /// Prepares the history for deleting a copy that was moved away. Returns the statements that must precede the deletion.
     async fn record_removal(&self, database: LocalId) -> Result<Vec<Statement>, Failure>;
 }
 
-/// A database whose writes wait.
+/// A database whose writes are paused, and its state at the pause.
 #[derive(Debug)]
 pub struct Held {
     pub hold: Box<dyn Hold>,
     pub position: Position,
-    /// The hashes of its pages, page 1 first.
+    /// The hashes of the database's pages, page 1 first.
     pub hashes: Vec<u64>,
 }
 
-/// Keeps writes waiting until it is dropped. They then run, unless the catalogue shows the database as given.
+/// A guard that pauses writes until it is dropped. They then run, unless the catalogue shows the database as moved away.
 pub trait Hold: Debug + Send + Sync {
-    /// If it is dropped in doubt, no write runs for the rest of the term.
+    /// Marks the handover's outcome as unknown. If the guard is dropped in that state, no write runs for the rest of the term.
     fn set_in_doubt(&self, is_in_doubt: bool);
 }
 

@@ -12,25 +12,25 @@ use tokio::time::timeout;
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 10;
 
-/// A leader that is at work on an answer sends a frame at least this often.
+/// The interval of keep-alive frames while a leader prepares a response.
 pub(crate) const ALIVE_EVERY: Duration = Duration::from_millis(500);
-/// After this silence the other cell may have a new leader, so the question is asked again.
+/// The read timeout. After it the other cell may have a new leader, so the request is retried.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// The body of an answer, in pieces of any size.
+/// The body of a response, as a stream of chunks of any size.
 pub(crate) type Body = BoxStream<'static, Result<Bytes, Failure>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// It is empty.
+    /// An empty keep-alive frame.
     Alive = 0,
-    /// A question or an answer, as JSON.
+    /// A request or a response, as JSON.
     Message = 1,
     /// The hashes of the target's pages.
     Hashes = 2,
-    /// A message of an image, as replicas get it.
+    /// Part of a database image, in the format that replicas receive.
     Image = 3,
-    /// A request table. It ends an answer that has pages.
+    /// A request table. It ends a response that has pages.
     Requests = 4,
 }
 
@@ -84,12 +84,12 @@ fn crc(header: &[u8], payload: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// The link may have damaged the message, so another try can help.
+/// The failure for an unreadable message. It is retryable, because the network may have corrupted the message.
 pub(crate) fn malformed(reason: impl std::fmt::Display) -> Failure {
     Failure::unavailable(format!("the other cell's message cannot be read: {reason}"))
 }
 
-/// Reads the frames of an answer.
+/// Reads the frames of a response.
 pub(crate) struct Frames {
     body: Body,
     buffer: BytesMut,
@@ -101,7 +101,7 @@ impl Frames {
         Self { body, buffer }
     }
 
-    /// Returns the next frame that is more than a sign of life.
+    /// Returns the next frame that is not a keep-alive.
     pub(crate) async fn next(&mut self) -> Result<(Kind, Bytes), Failure> {
         loop {
             match decode(&mut self.buffer)? {
@@ -119,9 +119,9 @@ impl Frames {
         }
     }
 
-    /// Waits for the end of the body, so that its connection can carry the next question.
+    /// Waits for the end of the body, so that its connection can be reused.
     pub(crate) async fn end(mut self) {
-        // Otherwise the connection closes.
+        // Ignore a timeout: the connection is then closed instead of reused.
         let _ = timeout(ALIVE_EVERY, self.body.next()).await;
     }
 }

@@ -17,15 +17,15 @@ use crate::frame::malformed;
 /// The most pages that a database can have and still move. Its first round is one record.
 pub(crate) const PAGES_MAX: usize = RECORD_BYTES_MAX / (4 + PAGE_SIZE);
 
-/// The pages that have come since the last commit. They outlast a broken answer, so the next one continues. All methods
-/// that change it block.
+/// The pages received since the last commit. They are kept when a response breaks off, so the next one can resume. All mutating
+/// methods block.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     database: LocalId,
     directory: DiskPath,
     /// The committed state of the copy.
     pub(crate) base: Position,
-    /// The hashes of that state, with the pages that have come.
+    /// The page hashes at `base`, updated with the pages received.
     pub(crate) hashes: Vec<u64>,
     pages: TransactionBuilder,
     /// The position and the page count of the newest image.
@@ -49,7 +49,7 @@ impl Incoming {
         })
     }
 
-    /// Takes one message of an image.
+    /// Processes one message of a database image.
     pub(crate) fn take(&mut self, message: &Bytes) -> Result<(), Failure> {
         let message = SourceMessage::decode(message).map_err(malformed)?;
         if let SourceMessage::ImageBegin {

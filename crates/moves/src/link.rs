@@ -1,4 +1,4 @@
-//! Carries a question to the leader of another cell, and its answer back.
+//! Sends a move's requests to the leader of another cell, and serves such requests.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -27,14 +27,14 @@ use crate::moves::{Leader, Moves, unavailable};
 
 const PATH: &str = "/tidemark/v1/cell/moves";
 const QUESTION_BYTES_MAX: usize = PAGES_MAX * 8 + (64 << 10);
-/// The slowest link on which a question arrives in time.
+/// The lowest bandwidth at which a request still arrives before its timeout.
 const BYTES_PER_MS_MIN: u64 = 100;
-/// How many frames of an answer wait in memory.
+/// The most frames of a response that are buffered.
 const FRAMES_MAX: usize = 4;
-/// How long a frame waits for a cell that does not read.
+/// The timeout for sending a frame to a cell that has stopped reading.
 const SEND_WAIT: Duration = Duration::from_secs(60);
 
-/// The way to the other cells.
+/// The transport for requests to other cells.
 #[async_trait]
 pub(crate) trait Link: Debug + Send + Sync {
     async fn ask(&self, cell: CellId, question: Bytes) -> Result<Body, Failure>;
@@ -57,7 +57,7 @@ fn time_for(bytes: usize) -> Deadline {
     Deadline::after(SILENCE_MAX + Duration::from_millis(bytes as u64 / BYTES_PER_MS_MIN))
 }
 
-/// Where the frames of an answer go.
+/// The sink for the frames of a response.
 pub(crate) struct Output(pub(crate) mpsc::Sender<Bytes>);
 
 impl Output {
@@ -72,7 +72,7 @@ impl Output {
 }
 
 impl Moves {
-    /// Returns the route at which other cells ask.
+    /// Returns the route for other cells' requests about moves.
     pub fn routes(self: &Arc<Self>, secret: ClusterSecret) -> Router {
         let moves = Arc::clone(self);
         let serve = move |request: Request| async move {
@@ -94,14 +94,14 @@ impl Moves {
         })
     }
 
-    /// Returns `None` unless this node leads the cell that is asked.
+    /// Handles a request, and streams the response. Returns `None` unless this node leads the addressed cell.
     pub(crate) async fn answer(self: &Arc<Self>, question: Question) -> Option<Body> {
         let leader = self.leader()?;
         self.cells().ok().filter(|cells| cells.own == question.to)?;
-        // A leader that is cut off from its voters must make the other cell look for the next one.
+        // Confirm the leadership: a partitioned leader must refuse, so that the other cell looks for its successor.
         leader.confirm().await.ok()?;
         let (frames, receiver) = mpsc::channel(FRAMES_MAX);
-        // A task of its own, because a decision must reach its outcome even if the connection breaks.
+        // Spawn a task, because a move's decision must run to completion even if the connection breaks.
         tokio::spawn(async move {
             let output = Output(frames);
             let answered = leader.while_leading(leader.dispatch(question, &output));
@@ -109,7 +109,7 @@ impl Moves {
                 message: reason, ..
             })) = answered.await
             {
-                // The other cell asks again, whether or not it gets this.
+                // Ignore a send error: the other cell retries anyway.
                 let _ = output.answer(&Answer::Failed { reason }).await;
             }
         });
@@ -121,13 +121,13 @@ impl Moves {
         Some(frames.boxed())
     }
 
-    /// Returns the answer, and the frames that follow it.
+    /// Sends a request to the other cell. Returns its response, and the frames that follow it.
     pub(crate) async fn ask(&self, question: &Question) -> Result<(Answer, Frames), Failure> {
         let mut frames = Frames::new(self.link.ask(question.to, question.encode()).await?);
         Ok((from_frame(&frames.next().await?)?, frames))
     }
 
-    /// Asks a question whose answer has no pages.
+    /// Sends a request whose response has no pages.
     pub(crate) async fn ask_briefly(&self, row: &MoveRow, ask: Ask) -> Result<Answer, Failure> {
         let question = Question {
             to: row.cell,

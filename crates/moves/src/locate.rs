@@ -1,4 +1,4 @@
-//! Tells a request where a database is that this cell does not serve, or not yet.
+//! Finds the cell for a request whose database has moved away, or is still moving here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use tokio::time::sleep_until;
 
 use crate::moves::{Moves, Progress, Stage, unavailable};
 
-/// How long a request waits for the answer to *finish*. One that the source has sent on comes at about the same time as that
-/// answer. Others must soon go to the source, which may be waiting for their open transaction.
+/// How long a client's request waits at the target for the source's decision. A request that the source redirected arrives at about
+/// the same time as the decision. Others must soon go to the source, which may await their open transaction.
 const DECISION_WAIT: Duration = Duration::from_millis(40);
 
 impl Moves {
-    /// Returns this cell if it serves the database, or else the other cell of its last move. If the database was given to
-    /// this leader, it waits until it is open.
+    /// Returns this cell if it serves the database, or else the other cell of its last move. If the database was handed over to this
+    /// cell, waits until it is open.
     pub fn locate<'a>(
         &'a self,
         name_or_id: &'a str,

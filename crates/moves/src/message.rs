@@ -1,4 +1,4 @@
-//! What the leaders of two cells ask and answer about a move. Every question is safe to repeat.
+//! The requests and responses between two cells' leaders during a move. Every request is idempotent.
 
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
@@ -8,12 +8,12 @@ use tidemark_protocol::{CatalogueEntry, CellId, Failure, LocalId, Position};
 
 use crate::frame::{self, Kind, malformed};
 
-/// A question about one attempt.
+/// A request to another cell about one move attempt.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Question {
-    /// The cell that must answer. Another one would not know the attempt, and refuse it.
+    /// The cell that must answer. Any other cell would have no record of the attempt, and refuse it.
     pub(crate) to: CellId,
-    /// The local id at the target.
+    /// The database's local id at the target, which identifies the attempt.
     pub(crate) attempt: LocalId,
     pub(crate) ask: Ask,
     /// The hashes of the target's pages, with [`Ask::Pages`].
@@ -24,11 +24,11 @@ pub struct Question {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Ask {
-    /// The source offers a database. All other questions are the target's.
+    /// The source offers a database. All other requests come from the target.
     Offer { from: CellId, entry: CatalogueEntry },
     /// Is the attempt decided?
     State,
-    /// The copy is committed at `base`.
+    /// Requests the pages that differ from the target's copy, which is committed at `base`.
     Pages { base: Position, wish: Wish },
     /// The target serves the database, from this state on.
     Done {
@@ -39,7 +39,7 @@ pub(crate) enum Ask {
     },
 }
 
-/// What the target wants of an attempt that is not decided.
+/// The next step that the target requests for an undecided move.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Wish {
@@ -57,14 +57,14 @@ pub(crate) enum Answer {
     },
     /// The source still owns the database. Pages follow if they were asked for.
     Undecided,
-    /// The last pages follow if they were asked for.
+    /// The source has handed the database over. The last pages follow if they were requested.
     Given(Belongings),
     Refused {
         reason: String,
     },
     /// The source has no copy any more.
     Deleted,
-    /// Nothing is known. It may also come in place of pages.
+    /// The request failed, and the attempt's state is unknown. May also come in place of pages.
     Failed {
         reason: String,
     },
@@ -112,7 +112,7 @@ pub(crate) fn from_frame<T: DeserializeOwned>((kind, json): &(Kind, Bytes)) -> R
 }
 
 impl Answer {
-    /// Returns the failure of a question that cannot use this answer.
+    /// Converts a failed or unexpected response into a failure.
     pub(crate) fn into_failure(self) -> Failure {
         let Self::Failed { reason } = self else {
             return malformed("it does not fit the question");

@@ -28,7 +28,7 @@ use crate::target::Arrival;
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// How often a cell that waits for the other one asks how the attempt stands.
+/// How often a waiting cell polls the other cell for the state of a move.
 pub(crate) const ASK_EVERY: Duration = Duration::from_secs(2);
 const EXPIRE_EVERY: Duration = Duration::from_secs(3600);
 
@@ -45,7 +45,7 @@ pub struct Moves {
     pub(crate) progress: watch::Sender<BTreeMap<LocalId, Progress>>,
 }
 
-/// What a leader knows of an attempt beyond its row. No decision depends on it.
+/// A leader's in-memory progress of a move attempt. No decision depends on it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
     pub(crate) stage: Stage,
@@ -59,12 +59,12 @@ pub(crate) struct Progress {
 pub(crate) enum Stage {
     #[default]
     New,
-    /// At the source: the target has accepted it.
+    /// At the source: the target has accepted the offer.
     Accepted,
     Copying,
-    /// At the target: the source may decide at any moment.
+    /// At the target: the source may hand the database over at any moment.
     Finishing,
-    /// At the target: the source has decided.
+    /// At the target: the source has handed the database over.
     Given,
 }
 
@@ -160,7 +160,7 @@ impl Moves {
         self.environment.clock.unix_ms()
     }
 
-    /// Runs a job that blocks on a SQL thread.
+    /// Runs a blocking job on a SQL thread.
     pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
@@ -179,7 +179,7 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    /// Drops `work` when the term ends.
+    /// Runs `work`, and cancels it when the term ends.
     pub(crate) async fn while_leading<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut term = self.voter.term();
         tokio::select! {
@@ -197,7 +197,7 @@ impl Leader {
             catalogue.mark_unchanged();
             let expires = Instant::now() >= expiry;
             let mut read = std::pin::pin!(self.unfinished(expires));
-            // The attempts continue meanwhile: writers may be waiting for one.
+            // Keep polling the running attempts during the read: writers may be waiting for one.
             let rows = loop {
                 tokio::select! {
                     biased;
@@ -224,7 +224,7 @@ impl Leader {
         }
     }
 
-    /// Reads the unfinished attempts, however many tries that takes.
+    /// Reads the unfinished attempts, retrying until it succeeds. With `expires`, first deletes expired rows.
     async fn unfinished(&self, expires: bool) -> Vec<MoveRow> {
         if expires && let Err(error) = self.expire().await {
             tracing::warn!(%error, "old moves stay on record for now");
@@ -252,7 +252,7 @@ impl Leader {
         .await
     }
 
-    /// Takes the step that the row of an attempt calls for, until it calls for none.
+    /// Runs the next step for the state of an attempt's row, until no step is left.
     async fn drive(&self, attempt: LocalId) {
         let (mut arrival, mut backoff) = (Arrival::new(self), pauses());
         loop {
@@ -260,7 +260,7 @@ impl Leader {
                 Ok(Some(row)) if row.state == RowState::Leaving => self.offer(&row).await,
                 Ok(Some(row)) if row.state == RowState::Copying => arrival.step(&row).await,
                 Ok(Some(row)) if row.state == RowState::Open => {
-                    // The next move need not wait for this one's source.
+                    // Release the permit, so that the next move need not wait for this move's source.
                     arrival = Arrival::new(self);
                     self.say_done(&row).await
                 }
@@ -285,7 +285,7 @@ impl Leader {
         self.progress.send_modify(|all| drop(all.remove(&attempt)));
     }
 
-    /// Commits to the catalogue, and reads it.
+    /// Commits statements to the catalogue, and waits until the catalogue in memory shows them.
     pub(crate) async fn write(&self, statements: Vec<Statement>) -> Result<(), Failure> {
         let written = self
             .voter
@@ -293,12 +293,12 @@ impl Leader {
         written.await.map(drop)
     }
 
-    /// Brings the catalogue in memory up to what SQL has shown.
+    /// Brings the catalogue in memory up to date with all committed writes.
     pub(crate) async fn refresh(&self) -> Result<(), Failure> {
         self.write(vec![no_op()]).await
     }
 
-    /// Fails unless this node still leads. Then no other leader has changed what it read before.
+    /// Fails unless this node still leads. Success shows that no other leader has changed what this node read earlier.
     pub(crate) async fn confirm(&self) -> Result<(), Failure> {
         let leads = self.voter.confirm(self.term, Deadline::after(CONFIRM_WAIT));
         leads.await.then_some(()).ok_or_else(not_leading)

@@ -1,11 +1,11 @@
 //! The history of a database across moves and undeletions.
 //!
-//! History does not travel. A [`Stay`] is the part that one cell recorded under one local id. The owner follows the stays
-//! backwards until it finds the one that has a moment, and then asks that cell.
+//! History does not move with its database. A [`Stay`] is the part that one cell recorded under one local id. The owning cell follows
+//! the stays backwards until it finds the one that has a moment, and then asks that cell.
 //!
-//! - A move hands over at one position. The target answers for that state and all later ones. Its earlier states are steps of
-//!   the copy, at the wrong times, and are never used.
-//! - A stay that has ended never changes. So a question may be lost, repeated, or answered by a deposed leader.
+//! - A move hands over at one position. The target answers for that state and all later ones. Its earlier states are intermediate
+//!   rounds of copying, have the wrong times, and are never used.
+//! - A stay that has ended never changes. So a request may be lost, repeated, or answered by a deposed leader.
 //! - Pages from another cell must give the checksum of the position. A time is resolved only from recorded transactions: a
 //!   history that has expired, or ends before the handover, gives an error.
 //!
@@ -39,42 +39,42 @@ use self::remote::{PAST_PATH, Question, StateElsewhere};
 pub use self::stays::{Arrival, End, Stay};
 use self::stays::{Before, Records};
 
-/// This time names the newest state, whatever the clocks have said.
+/// A sentinel time that selects the newest state, regardless of timestamps.
 pub const NEWEST_MS: u64 = u64::MAX;
 
-/// Reports that a wrong clock hides which state of a database was the newest at a time.
+/// The failure for a time that cannot be resolved to a state, because the leader's clock was wrong then.
 pub fn doubtful_time(database: DatabaseId, time_ms: u64) -> Failure {
     failure_texts::doubtful_time(database, &timestamp(time_ms))
 }
 
-/// What one voter's history answers, for itself and for other cells.
+/// Queries on one voter's history, for local requests and for other cells.
 #[async_trait]
 pub trait CellHistory: Send + Sync + 'static {
-    /// Returns the voter that keeps it.
+    /// Returns the voter that keeps this history.
     fn voter(&self) -> &dyn Voter;
 
-    /// Returns what that voter knows of the cells.
+    /// Returns the voter's directory of cells.
     fn directory(&self) -> &std::sync::Arc<Directory>;
 
-    /// Returns its archive. Fails if it keeps no history.
+    /// Returns the voter's archive. Fails if it keeps no history.
     fn archive(&self) -> Result<&std::sync::Arc<Archive>, Failure>;
 
-    /// Returns the time of a moment that is a time or an age. The moment `now` is [`NEWEST_MS`].
+    /// Converts a time or an age to milliseconds since 1970. The moment `now` is [`NEWEST_MS`].
     fn time_of(&self, moment: Moment) -> Result<u64, Failure>;
 
-    /// Returns the other members of its cell.
+    /// Returns the other members of the voter's cell.
     fn members(&self) -> Vec<Peer>;
 
-    /// Returns the answer to a member's request that lacks the cluster secret or is meant for another voter.
+    /// Returns an error response if a member's request lacks the cluster secret or is meant for another voter.
     fn refuse(&self, headers: &HeaderMap) -> Option<Response>;
 
-    /// Returns the position of its copy with this local id, if it has an intact one.
+    /// Returns the position of the voter's copy of a database, if it has an intact one.
     fn applied(&self, database: LocalId) -> Option<Position>;
 
-    /// Tells a client why a state cannot be had.
+    /// Converts an error in reading a past state into a failure for the client.
     fn explain(&self, state: &FoundState, error: HistoryError) -> Failure;
 
-    /// Tells a client why the transaction after a state cannot be had.
+    /// Converts an error in reading the transaction after a state into a failure for the client.
     fn explain_next(&self, state: &FoundState, error: HistoryError) -> Failure;
 
     /// Returns the state that was the newest at a time.
@@ -94,7 +94,7 @@ pub trait CellHistory: Send + Sync + 'static {
         query: HistoryQuery,
     ) -> Result<Vec<HistoryEntry>, Failure>;
 
-    /// Returns the newest acknowledged state of a database of its cell, once the history has that state.
+    /// Returns the newest acknowledged state of a database of this cell, once the history has that state.
     async fn newest(&self, database: DatabaseId, deadline: Deadline)
     -> Result<FoundState, Failure>;
 
@@ -108,7 +108,7 @@ pub trait CellHistory: Send + Sync + 'static {
     async fn deleted_here(&self, name: Option<&str>) -> Result<Vec<DeletedDatabase>, Failure>;
 }
 
-/// A state of a database, and where it is kept.
+/// A past state of a database, with the cell and local id whose history has it.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct FoundState {
     pub stay: Stay,
@@ -128,7 +128,7 @@ pub struct Search<'h> {
     history: &'h dyn CellHistory,
     own: CellId,
     deadline: Deadline,
-    /// The time for one question that takes little work.
+    /// The timeout of a cheap request to another cell.
     lookup_wait: std::time::Duration,
     records: Records,
 }
@@ -203,7 +203,7 @@ impl<'h> Search<'h> {
         }
     }
 
-    /// Whether a time is before the beginning of a stay. Fails if the stay may have begun under a wrong clock.
+    /// Whether a time is before the database's `stay` in a cell began. Fails if the clock may have been wrong then.
     async fn is_before(&mut self, time_ms: u64, stay: &Stay) -> Result<bool, Failure> {
         if time_ms >= stay.began_ms() {
             return Ok(false);
@@ -215,7 +215,7 @@ impl<'h> Search<'h> {
         Ok(true)
     }
 
-    /// Finds the state of a bookmark, which may be of a former UUID.
+    /// Finds the state of a bookmark, which may name the database's UUID from before an undeletion.
     pub fn at_bookmark<'a>(
         &'a mut self,
         entry: &'a CatalogueEntry,
@@ -269,7 +269,7 @@ impl<'h> Search<'h> {
         Box::pin(async move {
             let present = self.present(entry).await?;
             let stay = self.stay_with(present, state.into()).await?;
-            // The way to a later end leads through the handover.
+            // If the database left that cell before `end`, check up to the handover, on which all later states build.
             let end = stay.last().filter(|last| end.reached(last)).unwrap_or(end);
             if stay.cell == self.own {
                 return Ok(self.history.went_through(&stay, state, end).await);
@@ -279,8 +279,8 @@ impl<'h> Search<'h> {
         })
     }
 
-    /// Lists the transactions that led to a state, newest first. The list leaves out what no cell keeps any more, and follows
-    /// no move from before `horizon_ms`. It fails if a cell is away. This search must have found `until`.
+    /// Lists the transactions that led to a state, newest first. The list leaves out what no cell keeps any more, and follows no move
+    /// from before `horizon_ms`. It fails if a cell is unreachable. This search must have found `until`.
     pub fn transactions<'a>(
         &'a mut self,
         entry: &'a CatalogueEntry,
@@ -333,7 +333,7 @@ impl<'h> Search<'h> {
         Ok(Some(Box::new(StateElsewhere::new(self, state.clone()))))
     }
 
-    /// Finds the newest stay that has a position, from `last` backwards.
+    /// Finds the cell whose history has a position, following the database's moves backwards from `last`.
     async fn locate(&mut self, last: Stay, position: Position) -> Result<FoundState, Failure> {
         let stay = self.stay_with(last, position.into()).await?;
         Ok(FoundState { stay, position })

@@ -1,10 +1,10 @@
-//! Rules of a move that a test can make this crate break, to see that the checkers notice.
+//! Deliberate bugs in moves that tests can enable, to verify that the checkers detect them.
 //!
 //! Each function returns `false` unless a test has turned its fail point on. Other builds have no fail points.
 
 use fail::fail_point;
 
-/// Writes continue while the decision is in doubt.
+/// Writes resume while the outcome of the handover is unknown.
 pub(crate) fn releases_in_doubt() -> bool {
     fail_point!("sabotage::move_hold", |_| true);
     false
@@ -16,13 +16,13 @@ pub(crate) fn answers_early() -> bool {
     false
 }
 
-/// The target gives up on its last question, and deletes its copy.
+/// The target ignores the response to its final request, and deletes its copy.
 pub(crate) fn drops_unrefused() -> bool {
     fail_point!("sabotage::move_drop", |_| true);
     false
 }
 
-/// The requests stay behind.
+/// The source does not send the request table.
 pub(crate) fn leaves_requests() -> bool {
     fail_point!("sabotage::move_requests", |_| true);
     false

@@ -1,4 +1,4 @@
-//! The source's side of a move: it offers the database, answers the target's questions, and decides.
+//! The source's side of a move: it offers the database, serves the target's requests, and decides on the handover.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -23,13 +23,13 @@ use crate::message::{Answer, Ask, Wish};
 use crate::moves::{ASK_EVERY, Leader, Stage, not_leading, pauses, unavailable};
 use crate::sabotage;
 
-/// The most that the target may lack at the decision, in pages and requests. Writers wait until it has them.
+/// The most bytes of pages and requests that the target may lack at the handover. Writers wait until it has them.
 pub(crate) const LAST_BYTES_MAX: usize = 8 << 20;
-/// How long one question waits for the writer. It is longer than an open transaction may keep others waiting.
+/// The timeout for pausing the database's writer. It is longer than an open transaction may block other writes.
 const WRITER_WAIT: Duration = Duration::from_secs(60);
 
 impl Leader {
-    /// Step 1. It repeats while the attempt is undecided, which also tells the source of the target's problems.
+    /// Offers the database to the target (step 1). Repeated while the move is undecided, to poll the target's problems.
     pub(crate) async fn offer(&self, row: &MoveRow) -> Result<(), Failure> {
         let Some(entry) = self.entry(row.source).filter(|it| it.is_visible()) else {
             return self.refuse(row.target, steps::DELETED).await;
@@ -56,7 +56,7 @@ impl Leader {
         Ok(())
     }
 
-    /// Decides that the database stays, unless the attempt is decided.
+    /// Refuses a move, so that the database stays here, unless the attempt is decided already.
     pub(crate) async fn refuse(&self, attempt: LocalId, reason: &str) -> Result<(), Failure> {
         self.write_refusal(moves::refuse(attempt, reason, self.now_ms()))
             .await
@@ -69,21 +69,21 @@ impl Leader {
         Ok(())
     }
 
-    /// Returns what is committed about an attempt.
+    /// Returns the committed state of a move attempt, as a response for the target.
     pub(crate) async fn verdict(&self, attempt: LocalId) -> Result<Answer, Failure> {
         let row = self.row(attempt).await?;
-        // A later leader may know an attempt that this one does not.
+        // Confirm the leadership: a newer leader may have an attempt that this node lacks.
         self.confirm().await?;
         match row {
             Some(row) if row.state == RowState::Leaving => Ok(Answer::Undecided),
             Some(row) if row.state == RowState::Given => {
                 if self.entry(row.source).is_some_and(|it| it.is_visible()) {
-                    // Until the catalogue in memory hides it, this node answers strong reads and freshness probes.
+                    // Refresh first: while the catalogue in memory shows the database, this node answers strong reads and freshness probes.
                     self.refresh().await?;
                 }
                 self.belongings(&row).await.map(Answer::Given)
             }
-            // An attempt without a row can never be given, because it is offered only after that row is committed.
+            // Refusing an unknown attempt is safe, because an attempt is offered only after its row is committed.
             row => {
                 let unknown = || "the source has no record of the move".to_owned();
                 let reason = row.and_then(|row| row.reason).unwrap_or_else(unknown);
@@ -119,7 +119,7 @@ impl Leader {
         })
     }
 
-    /// Steps 2 to 5. The target's copy is committed at `base`, and has pages with the hashes `theirs`.
+    /// Handles the target's request for pages (steps 2 to 5). Its copy is at `base`, with the page hashes `theirs`.
     pub(crate) async fn on_pages(
         &self,
         attempt: LocalId,
@@ -143,7 +143,7 @@ impl Leader {
         }
         let verdict = self.verdict(attempt).await?;
         output.answer(&verdict).await?;
-        // The answer goes first. A write that reached the target long before it would be sent back here.
+        // Release the writes only after responding. The target would send back a write that came long before the response.
         drop(held);
         if matches!(verdict, Answer::Refused { .. }) {
             return Ok(());
@@ -169,14 +169,14 @@ impl Leader {
                 )));
             }
         }
-        // The copy may then have requests of lost writes, or be in a later epoch than the pages that it needs.
+        // After a recovery, the target's copy may have requests of lost writes, or be in a later epoch than the source.
         let now = self.copies.open(row.source).await?.position();
         let is_recovered = base.seq != Seq::ZERO && now.is_some_and(|now| now.epoch != base.epoch);
         Ok(is_recovered
             .then(|| "one of the cells was recovered during the move: ask for it again".to_owned()))
     }
 
-    /// Steps 3 and 4. It decides nothing if the target lacks too much. After a decision it returns the hold.
+    /// Pauses writes, commits the handover and returns the guard (steps 3 and 4). Returns `None` if the target lacks too much.
     async fn finish(
         &self,
         row: &MoveRow,
@@ -187,7 +187,7 @@ impl Leader {
         let busy = || unavailable("a long write, such as an import, has yet to end");
         let held = tokio::select! {
             biased;
-            // Without a target that listens, the database would have no owner for a while.
+            // Give up if the target disconnects: a handover now would leave the database without an owner for a while.
             _ = timeout(WRITER_WAIT, output.0.closed()) => return Err(busy()),
             held = self.copies.hold(self.term, row.source) => held?,
         };
@@ -224,7 +224,7 @@ impl Leader {
         decided.map(|()| Some(held))
     }
 
-    /// Step 4. It returns only when the outcome is known, and the catalogue in memory has it.
+    /// Commits the handover (step 4). Returns only when the outcome is known, and the catalogue in memory has it.
     async fn decide(&self, row: &MoveRow, held: &Held) -> Result<(), Failure> {
         let (mut backoff, mut may_be_proposed) = (pauses(), false);
         held.hold.set_in_doubt(true);
@@ -281,7 +281,7 @@ impl Leader {
             progress.bytes = (theirs.len() * PAGE_SIZE) as u64;
         });
         let position = &OnceLock::new();
-        // The files are held for one step only, so that a slow target delays no deletion or repair.
+        // Reopen the copy for each batch of pages, so that a slow target delays no deletion or repair.
         let copy = || self.copies.open(row.source);
         let sink = |messages: Vec<SourceMessage>| async move {
             for message in &messages {
@@ -332,7 +332,7 @@ impl Leader {
             .await
     }
 
-    /// Step 7.
+    /// Deletes the source's copy, now that the target serves the database (step 7).
     pub(crate) async fn on_done(
         &self,
         attempt: LocalId,

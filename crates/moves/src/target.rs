@@ -1,4 +1,4 @@
-//! The target's side of a move: it asks, and commits what the source answers. It never decides.
+//! The target's side of a move: it requests pages from the source, and commits them. Only the source decides the outcome.
 
 use std::time::Duration;
 
@@ -23,15 +23,15 @@ use crate::message::{Answer, Ask, Question, Wish, from_frame};
 use crate::moves::{ASK_EVERY, Leader, Stage, pauses, unavailable};
 use crate::sabotage;
 
-/// After a round of at most this size, another one would not shorten the wait of the writers.
+/// After a copy round of at most this size, request the handover: more rounds would not shorten the pause of writes.
 const SHORT_BYTES_MAX: usize = 128 << 10;
-/// How often the source may find that too much is left, before the move is cancelled.
+/// How often the source may decline the handover because too much is left to copy, before the move is cancelled.
 const FINISHES_MAX: u32 = 10;
-/// How long the log may refuse a round, before the move is cancelled.
+/// How long the commit of one copy round is retried, before the move is cancelled.
 pub(crate) const LOG_WAIT: Duration = Duration::from_secs(60);
 
 impl Leader {
-    /// Step 1.
+    /// Accepts or refuses the source's offer of a database (step 1).
     pub(crate) async fn on_offer(
         &self,
         attempt: LocalId,
@@ -79,7 +79,7 @@ impl Leader {
         }
     }
 
-    /// Commits a round. It waits for a log that refuses it, because all its pages would have to come again.
+    /// Commits one round's pages. Retries while the log is unavailable, so that they need not be downloaded again.
     async fn commit(&self, record: Transaction, is_last: bool) -> Result<(), Failure> {
         let (deadline, mut backoff) = (Deadline::after(LOG_WAIT), pauses());
         loop {
@@ -100,7 +100,7 @@ impl Leader {
         }
     }
 
-    /// Step 6. `requests` are the statements that record the ids of the last writes.
+    /// Makes the arrived database visible (step 6). `requests` are the statements that record the ids of the last writes.
     async fn open(
         &self,
         row: &MoveRow,
@@ -113,7 +113,7 @@ impl Leader {
         if let Some(range) = belongings.generations {
             statements.extend(range.record(&row.name, self.catalogue_position()?));
         }
-        // A second try must not take back the generations that were issued since the first.
+        // Use the attempt as the request id, so that a retry cannot reset the generations issued since the first try.
         let request = Some(RequestId::from_bytes(row.target.to_bytes()));
         fail_point!("moves::before_open");
         self.voter
@@ -125,7 +125,7 @@ impl Leader {
         Ok(())
     }
 
-    /// Step 7.
+    /// Notifies the source that it can delete its copy, and marks the move as done (step 7).
     pub(crate) async fn say_done(&self, row: &MoveRow) -> Result<(), Failure> {
         let has_source = self.state_of(row.cell) != Some(CellState::Removed);
         if let Some(position) = row.position.filter(|_| has_source) {
@@ -157,7 +157,7 @@ impl Leader {
     }
 }
 
-/// What one leader remembers of an attempt that it copies. Its successor begins with a new one.
+/// The target leader's in-memory state for one incoming move. A new leader starts with a fresh one.
 pub(crate) struct Arrival<'a> {
     leader: &'a Leader,
     turn: Option<Permit>,
@@ -182,7 +182,7 @@ impl<'a> Arrival<'a> {
         }
     }
 
-    /// Asks the source once, and acts on its answer.
+    /// Sends one request to the source, and acts on its response.
     pub(crate) async fn step(&mut self, row: &MoveRow) -> Result<(), Failure> {
         if self.turn.is_none() {
             self.wait_for_turn(row).await?;
@@ -190,7 +190,7 @@ impl<'a> Arrival<'a> {
         let Err(failure) = self.round(row).await else {
             return Ok(());
         };
-        // A source that is away must not block the moves from other cells.
+        // Release the permit: an unreachable source must not block the moves from other cells.
         self.turn = None;
         if failure.kind == FailureKind::TooLarge {
             let reason = failure.message.clone();
@@ -199,7 +199,7 @@ impl<'a> Arrival<'a> {
         Err(failure)
     }
 
-    /// A decided attempt needs no turn. If it is given, its writers are waiting.
+    /// Waits for a permit to copy. A decided move needs none, because after a handover writers are waiting.
     async fn wait_for_turn(&mut self, row: &MoveRow) -> Result<(), Failure> {
         let leader = self.leader;
         let decided = async {
@@ -217,7 +217,7 @@ impl<'a> Arrival<'a> {
         Ok(())
     }
 
-    /// Step 2, or steps 3 and 6.
+    /// Fetches and commits one round of pages. After the handover, also opens the database (steps 2, 3 and 6).
     async fn round(&mut self, row: &MoveRow) -> Result<(), Failure> {
         let (leader, attempt) = (self.leader, row.target);
         let question = self.question(row).await?;
@@ -233,7 +233,7 @@ impl<'a> Arrival<'a> {
         let (stage, given) = match answer {
             Answer::Undecided if self.turn.is_none() => return Ok(()),
             Answer::Undecided => {
-                // If this answer breaks, its pages must not become part of the round for which writers wait.
+                // Go back to `More` now. If this response breaks off, its pages must not enlarge the last round, which blocks writers.
                 if self.wish == Wish::Finish {
                     (self.wish, self.finishes) = (Wish::More, self.finishes + 1);
                 }
@@ -260,7 +260,7 @@ impl<'a> Arrival<'a> {
             return leader.open(row, at, &belongings, requests.record()).await;
         }
         self.choose_wish(bytes);
-        // This leaves only the last round's ids for the commit for which writers wait.
+        // Record these ids now, so that the final commit, which blocks writers, has only the last round's.
         if !requests.requests.is_empty() {
             leader.write(requests.record()).await?;
         }

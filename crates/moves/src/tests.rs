@@ -23,7 +23,7 @@ use self::cell::{Cell, Delivery, Fault, World};
 use crate::message::{Answer, Ask, Wish};
 use crate::{Moves, Question};
 
-/// Time in which a move comes as far as it can.
+/// Long enough for a move to finish or get stuck.
 const A_WHILE: Duration = Duration::from_secs(5);
 
 /// The UUID of the database `db<number>`. Each cluster begins with `db1` in cell 0.
@@ -50,7 +50,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Its leaders answer questions, and ask none.
+    /// A cluster whose leaders answer move requests, but send none.
     fn passive(cells: u32) -> Self {
         let world = World::new();
         let (cells, moves) = (0..cells).map(|own| Cell::new(own, &world)).unzip();
@@ -109,7 +109,7 @@ impl Cluster {
             .await
     }
 
-    /// Starts a move, and gives it time.
+    /// Starts a move, and waits until it has finished or is stuck.
     async fn begin(&self, target: u32) {
         self.act(self.owner().unwrap().0, to(target)).await.unwrap();
         sleep(A_WHILE).await;
@@ -121,7 +121,7 @@ impl Cluster {
         row.await.unwrap().unwrap()
     }
 
-    /// Asks cell 0 as a target would whose copy is empty.
+    /// Sends cell 0 a move request, as from a target cell with an empty copy.
     async fn ask(&self, wish: Wish) -> Answer {
         let row = MoveRow {
             cell: CellId(0),
@@ -134,7 +134,7 @@ impl Cluster {
         self.moves[0].ask_briefly(&row, ask).await.unwrap()
     }
 
-    /// Sets what happens to the questions with this wish. All others arrive.
+    /// Applies `delivery` to the move requests of this kind. All others are delivered normally.
     fn on(&self, wish: Wish, delivery: Delivery) {
         self.world
             .deliver(move |question| match wish_of(question) == Some(&wish) {

@@ -1,8 +1,8 @@
 //! Compression of the messages of one connection, with zstd (RFC 8878).
 //!
-//! All messages that one [`Packer`] packs are one zstd frame that never ends, flushed behind each: a message may
-//! refer back to what was packed before it, within [`WINDOW_LOG`]. So a page that is sent again after a row of it has
-//! changed costs little more than the row, and neither side looks up what the page was before.
+//! All messages that one [`Packer`] packs are one zstd frame that never ends, flushed after each message: a message may refer back to
+//! what was packed before it, within [`WINDOW_LOG`]. So a page that is sent again after a row of it has changed costs little more
+//! than the row, and neither side looks up what the page was before.
 //!
 //! The receiver's [`Unpacker`] must get every message once and in order. A missing, repeated or damaged message makes later
 //! ones unreadable or wrong. So the sender puts a checksum inside each message.
@@ -11,27 +11,27 @@ use std::io;
 
 use zstd::stream::raw::{CParameter, DParameter, Decoder, Encoder, InBuffer, Operation, OutBuffer};
 
-/// How far a message may refer back, as a power of two in bytes: the pages that a thousand recent transactions have
-/// changed. Each side keeps as much in memory.
+/// The zstd window size in bytes, as a power of two. It covers the pages of about a thousand recent transactions. Each side keeps
+/// this much in memory.
 const WINDOW_LOG: u32 = 22;
-/// The size of zstd's match table, as a power of two. The level's default forgets a page long before the window does. A larger
+/// The size of zstd's match table, as a power of two. The level's default evicts a page long before it leaves the window. A larger
 /// table costs more than it gains.
 const HASH_LOG: u32 = 17;
-/// The fastest of the levels that use no tricks: what repeats is found by all of them.
+/// The fastest regular zstd level. Every level finds the repeated data.
 const LEVEL: i32 = 1;
-/// Bytes by which an output grows at once, at least.
+/// The minimum growth of an output buffer.
 const GROWTH_BYTES: usize = 4 << 10;
 
 #[derive(derive_more::Debug)]
 #[debug("Packer")]
 pub struct Packer(Encoder<'static>);
 
-/// Unpacks what the other side's [`Packer`] made.
+/// Decompresses the messages of the peer's [`Packer`].
 #[derive(derive_more::Debug)]
 #[debug("Unpacker")]
 pub struct Unpacker(Decoder<'static>);
 
-/// What came is nothing that a [`Packer`] made, or not the next of it.
+/// The input is not the next valid message of the peer's [`Packer`].
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
     #[error("it cannot be unpacked")]
@@ -58,8 +58,7 @@ impl Packer {
         Ok(Self(encoder))
     }
 
-    /// The next message, packed: up to half a percent larger if nothing in it repeats. Its time grows with its
-    /// length, some milliseconds for each megabyte.
+    /// Compresses the next message. Incompressible data grows by up to 0.5%. Takes a few milliseconds per megabyte.
     pub fn pack(&mut self, message: &[u8]) -> io::Result<Vec<u8>> {
         let mut packed = Vec::new();
         let mut input = InBuffer::around(message);
@@ -84,7 +83,7 @@ impl Unpacker {
         Ok(Self(decoder))
     }
 
-    /// Unpacks a message of at most `max` bytes. It allocates for real output only, not for a claimed size.
+    /// Decompresses a message of at most `max` bytes. It allocates for real output only, not for a claimed size.
     pub fn unpack(&mut self, packed: &[u8], max: usize) -> Result<Vec<u8>, UnpackError> {
         let mut message = Vec::new();
         let mut input = InBuffer::around(packed);
@@ -95,7 +94,7 @@ impl Unpacker {
             if message.len() > max {
                 return Err(UnpackError::TooLarge { max });
             }
-            // With room left, everything that the input gives has come out.
+            // If the output buffer is not full, the decoder has flushed everything.
             if input.pos() == packed.len() && !full {
                 return Ok(message);
             }
@@ -103,7 +102,7 @@ impl Unpacker {
     }
 }
 
-/// The end of a vector, with room to write: doubled whenever it is full.
+/// Returns an output buffer that appends to `vector`. Doubles the capacity if it is full.
 fn room(vector: &mut Vec<u8>) -> OutBuffer<'_, Vec<u8>> {
     if vector.capacity() == vector.len() {
         vector.reserve(vector.len().max(GROWTH_BYTES));
@@ -120,7 +119,7 @@ mod tests {
 
     const MAX: usize = 4 << 20;
 
-    /// Bytes in which nothing repeats, from a seed.
+    /// Returns incompressible pseudo-random bytes.
     fn noise(seed: u64, bytes: usize) -> Vec<u8> {
         let mut random = fastrand::Rng::with_seed(seed);
         std::iter::repeat_with(|| random.u8(..))

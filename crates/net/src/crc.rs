@@ -26,7 +26,7 @@ pub(crate) fn with_crc(request: request::Builder, body: &Bytes) -> request::Buil
     request.header(GUARD, guard.to_string())
 }
 
-/// Checks the CRC of an answer. One without a CRC passes: another program listens there, or the header's name was damaged.
+/// Checks a response's CRC. A response without one passes: it came from another program, or the header's name was corrupted.
 pub fn check_crc(response: &Response<Bytes>) -> Result<(), CrcError> {
     let Some(text) = response.headers().get(GUARD) else {
         return Ok(());

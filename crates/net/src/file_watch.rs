@@ -11,7 +11,7 @@ use tracing::warn;
 /// replaced.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is in the files, in their order.
+/// The content of each watched file, in the order of their paths.
 pub type Content = Vec<Vec<u8>>;
 
 /// Calls `take` whenever the content of the files changes, starting from `known`. New content must be seen twice, so that a

@@ -1,4 +1,4 @@
-//! An HTTP/1.1 client on the connections of a [`Connector`], which keeps them for the next request.
+//! An HTTP/1.1 client with a connection pool, which connects through a [`Connector`].
 
 use std::error::Error as _;
 use std::future::Future;
@@ -21,21 +21,20 @@ use tidemark_host::{Address, Connector, Io};
 use tokio::time::timeout;
 use tower::Service;
 
-/// The head of an answer, and its body as it comes.
+/// An HTTP response with a streaming body.
 pub type Answer = Response<Incoming>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HttpOptions {
-    /// Time for a connection to come about.
+    /// The connect timeout.
     pub connect_wait: Duration,
-    /// How long a connection is kept for the next request. Shorter than a server keeps it, so that none is used that
-    /// is about to be closed.
+    /// The idle timeout of pooled connections. Keep it below the server's, so that none is reused just as it closes.
     pub idle_max: Duration,
-    /// Connections kept per server.
+    /// The most idle connections per server.
     pub idle_count_max: usize,
 }
 
-/// Sends requests with bodies of type `B`. Clones share the kept connections.
+/// Sends requests with bodies of type `B`. Clones share the connection pool.
 #[derive(derive_more::Debug)]
 #[debug("HttpClient")]
 pub struct HttpClient<B> {
@@ -51,14 +50,14 @@ impl<B> Clone for HttpClient<B> {
     }
 }
 
-/// A request got no answer, or half of one.
+/// Why a request got no complete response.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HttpError {
-    /// No connection came about: nothing was sent.
+    /// Connecting failed, so nothing was sent.
     #[error("no connection")]
     Connect(#[source] ClientError),
-    /// The connection ended before the answer, or what came was none.
+    /// The connection closed before the response, or the response was invalid.
     #[error("the connection broke")]
     Broken(#[source] ClientError),
     /// The connection failed within the body of the answer.
@@ -72,12 +71,12 @@ pub enum HttpError {
 }
 
 impl HttpError {
-    /// Whether nobody can have got any of the request.
+    /// Whether connecting failed, so that no server can have received any of the request.
     pub fn is_connect(&self) -> bool {
         matches!(self, Self::Connect(_))
     }
 
-    /// What the operating system says, if it is the cause.
+    /// Returns the kind of the underlying I/O error, if there is one.
     pub fn io_kind(&self) -> Option<io::ErrorKind> {
         std::iter::successors(self.source(), |&cause| cause.source())
             .find_map(|cause| cause.downcast_ref().map(io::Error::kind))
@@ -105,8 +104,7 @@ where
         }
     }
 
-    /// Sends a request to the server that its URL names; returns when the head of the answer is there. The caller
-    /// bounds the time.
+    /// Sends a request, and returns once the response headers arrive. The caller must apply a timeout.
     pub async fn send(&self, request: Request<B>) -> Result<Answer, HttpError> {
         (self.request)(request).await.map_err(|error| {
             if error.is_connect() {
@@ -117,8 +115,7 @@ where
         })
     }
 
-    /// Sends a request; returns the whole answer, if it is there within this time and its body is no longer than
-    /// `bytes_max`.
+    /// Sends a request and reads the whole response. Fails after `within`, or if the body exceeds `bytes_max`.
     pub async fn exchange(
         &self,
         request: Request<B>,
@@ -135,12 +132,12 @@ where
     }
 }
 
-/// The whole body, if it is no longer than `max` bytes. The caller bounds the time.
+/// Reads a whole body of at most `max` bytes. The caller must apply a timeout.
 pub async fn read_whole(mut body: Incoming, max: usize) -> Result<Bytes, HttpError> {
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(HttpError::Body)?;
-        // Trailers mean nothing here.
+        // Ignore trailers.
         let Ok(data) = frame.into_data() else {
             continue;
         };
@@ -183,7 +180,7 @@ impl Service<Uri> for Dial {
     }
 }
 
-/// A connection as hyper wants it.
+/// Adapts a connection to hyper's I/O traits.
 struct Dialled {
     io: TokioIo<Box<dyn Io>>,
     _handle: Option<Reservation>,

@@ -1,4 +1,4 @@
-//! How the nodes of Tidemark reach each other: connections as a handle, an HTTP client on top, and compression.
+//! Networking between Tidemark's nodes: connections, an HTTP client, and compression.
 //!
 //! A node opens connections through a [`tidemark_host::Connector`] and accepts them from a [`Listen`], so that a simulation can
 //! replace the network. [`HttpClient`] sends requests on pooled connections. It connects directly to the URL's address, follows

@@ -32,7 +32,7 @@ impl Listen for TcpListener {
 
     async fn accept(&self) -> io::Result<TcpStream> {
         let (stream, _) = Self::accept(self).await?;
-        // What is sent is written whole: waiting for more would only delay it.
+        // Disable Nagle's algorithm: messages are written whole, so it would only delay them.
         stream.set_nodelay(true)?;
         Ok(stream)
     }

@@ -1,5 +1,5 @@
-//! With `node-certificates = required`, a node must show a certificate besides the cluster secret. So a stolen secret is
-//! not enough to connect.
+//! With `node-certificates = required`, a node must present a certificate besides the cluster secret. So a stolen secret is not
+//! enough to connect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use tokio::time::Instant;
 
 use crate::{Uncertified, Way};
 
-/// The time between two log lines about refused nodes. Some ask ten times a second.
+/// The minimum interval between log lines about refused nodes, which may retry ten times a second.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
-/// Restricts routes to clients that have shown a certificate from this node's authorities.
+/// Restricts routes to clients that have presented a certificate from a CA that this node trusts.
 pub fn require_certificate<S: Clone + Send + Sync + 'static>(routes: Router<S>) -> Router<S> {
     let logged = Arc::new(Mutex::new(None));
     routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {

@@ -17,9 +17,9 @@ use tidemark_protocol::{Incarnation, NodeId, with_causes};
 use crate::crc::{check_crc, with_crc};
 use crate::{Answer, ClusterSecret, HttpClient, HttpError, HttpOptions};
 
-/// Time for a connection to come about: two round trips with TLS, and much to spare.
+/// The connect timeout. It allows two round trips with TLS, plus a wide margin.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
-/// Shorter than a server waits for the next request on a kept connection.
+/// The idle timeout of pooled connections. It is shorter than the server's.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Sends requests with the cluster secret to other nodes of the cell.
@@ -30,7 +30,7 @@ pub struct PeerClient {
 }
 
 impl PeerClient {
-    /// With this cluster secret; `idle_count_max` connections are kept per node.
+    /// Creates a client that sends `secret`, and keeps up to `idle_count_max` idle connections per node.
     pub fn new(
         secret: &ClusterSecret,
         connector: &Arc<dyn Connector>,
@@ -92,12 +92,12 @@ impl PeerRequest {
         self
     }
 
-    /// Names the member that is meant. Any other node at its address refuses.
+    /// Addresses the request to one cell member. Any other node at that address refuses it.
     pub fn for_member(self, node: NodeId, incarnation: Incarnation) -> Self {
         self.header(VOTER, node).header(INCARNATION, incarnation)
     }
 
-    /// Adds a CRC. An answer that is read whole is then checked too.
+    /// Adds a CRC to the request. The response's CRC is then checked too, unless the response is streamed.
     pub fn with_crc(mut self) -> Self {
         self.has_crc = true;
         self
@@ -137,7 +137,7 @@ impl PeerRequest {
         Ok(answer)
     }
 
-    /// Returns when the head of the answer is there. The caller bounds the time.
+    /// Sends the request, and returns once the response headers arrive. The caller must apply a timeout.
     pub async fn send(self) -> Result<Answer, PeerHttpError> {
         let request = finish(self.head, self.body, self.has_crc)?;
         Ok(self.client.send(request).await?)
@@ -153,7 +153,7 @@ fn finish(
     head.body(Full::new(body))
 }
 
-/// Why a node did not give what was asked for.
+/// Why a request to another node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerHttpError {
     /// The node's address is not a valid URL.

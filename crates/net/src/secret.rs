@@ -1,6 +1,6 @@
 //! The secrets with which the nodes of a cluster authenticate: every request carries `authorization: Bearer SECRET`.
 //!
-//! The cluster secret opens every route between nodes. The replica secret opens only those that ask for it
+//! The cluster secret authorizes every route between nodes. The replica secret authorizes only those that opt in
 //! ([`ClusterSecret::admit_replica`]).
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 #[derive(Clone, Debug, Default)]
 pub struct ClusterSecret(Arc<watch::Sender<Secrets>>);
 
-/// As they are in the header.
+/// The secrets, as values of the `authorization` header.
 #[derive(Clone, Debug, Default)]
 struct Secrets {
     cluster: Vec<HeaderValue>,
@@ -41,7 +41,7 @@ enum OpenTo {
     Replicas,
 }
 
-/// A node that has shown a secret.
+/// A peer node that has authenticated with a valid secret.
 #[derive(Debug)]
 pub struct Admitted {
     secrets: watch::Receiver<Secrets>,
@@ -70,14 +70,14 @@ impl ClusterSecret {
         Ok(())
     }
 
-    /// The header that shows the cluster secret, or else the replica secret, if there is one.
+    /// Returns the `authorization` header with the cluster secret, or else the replica secret. Empty if there is neither.
     pub fn shown(&self) -> HeaderMap {
         let secrets = self.0.borrow();
         let first = secrets.all().take(1);
         first.map(|first| (AUTHORIZATION, first.clone())).collect()
     }
 
-    /// Appends a space and a signature to `text`. Without a secret anybody can make it, as anybody can act as a node then.
+    /// Appends a space and a signature to `text`. Without a secret it can be forged, but then nodes are not authenticated either.
     pub fn sign(&self, text: &str) -> String {
         let secrets = self.0.borrow();
         signed(secrets.all().next(), text)
@@ -115,7 +115,7 @@ impl ClusterSecret {
     }
 }
 
-/// Turns secrets into the values of the header. None may be among those of the `other` kind.
+/// Turns secrets into `authorization` header values. Fails if one is also a secret of the `other` kind.
 fn bearers<S: AsRef<str>>(
     secrets: &[S],
     other: &[HeaderValue],
@@ -141,13 +141,13 @@ fn signed(secret: Option<&HeaderValue>, text: &str) -> String {
 }
 
 impl Secrets {
-    /// A node sends the first of these.
+    /// Returns all secrets, cluster secrets first. A node sends the first one.
     fn all(&self) -> impl Iterator<Item = &HeaderValue> {
         self.cluster.iter().chain(&self.replica)
     }
 
-    /// Without a secret, any web page could send requests through a browser. Browsers set `Origin` on WebSockets and on all
-    /// requests that may change something, and nodes never do.
+    /// Whether `headers` authorize a request to `route`. With no secret set, refuses `Origin`, so that web pages cannot act as nodes:
+    /// browsers send it on WebSockets and all requests that may write, and nodes never do.
     fn know(&self, route: OpenTo, headers: &HeaderMap) -> bool {
         if self.cluster.is_empty() && self.replica.is_empty() {
             return !headers.contains_key(ORIGIN);
@@ -173,7 +173,7 @@ impl Admitted {
         let is_unknown = |secrets: &Secrets| !secrets.know(self.route, &self.shown);
         let expelled = self.secrets.wait_for(is_unknown);
         if expelled.await.is_err() {
-            // Nobody can change the secret any more.
+            // The sender was dropped, so the secret can no longer change.
             std::future::pending().await
         }
     }

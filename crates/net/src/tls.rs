@@ -29,15 +29,15 @@ pub use listener::{PlainHttp, TlsListener};
 pub use refusal::refused_certificate;
 pub use trust::{Trust, TrustError};
 
-/// What HTTP/1.1 is called in a handshake (RFC 7301).
+/// The ALPN name of HTTP/1.1 (RFC 7301).
 const HTTP_1_1: &[u8] = b"http/1.1";
-/// A listener offers HTTP/2 under this name. Nodes do not use it among themselves.
+/// The ALPN name of HTTP/2. Listeners offer it, but nodes do not use it among themselves.
 const HTTP_2: &[u8] = b"h2";
 
 /// Makes ring the default provider of this process, unless it has one. reqwest panics without a default.
 pub fn choose_cryptography() {
     if CryptoProvider::get_default().is_none() {
-        // Losing a race to another thread leaves a choice as well.
+        // This fails only if another thread has just installed a provider, which is fine.
         let _ = ring::default_provider().install_default();
     }
 }

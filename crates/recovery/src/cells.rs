@@ -1,7 +1,7 @@
-//! Narrows the sources of a cluster to one of its cells.
+//! Restricts a recovery's sources to one cell of the cluster.
 //!
-//! Voters, histories and backups belong to one cell. A replica has the catalogue of its upstream, or none, and may have copies
-//! of any cell. The listing beside such a copy names its cell.
+//! Voters, histories and backups belong to one cell. A replica has the catalogue of its upstream, or none, and may have database
+//! copies from any cell. Each such copy is stored with a *listing*: its catalogue entry and its cell.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -13,13 +13,13 @@ use tidemark_protocol::{CatalogueEntry, ClusterId, LocalId};
 
 use super::{Remains, Source};
 
-/// Returns the cell whose catalogue a source has. The home had no number while it was alone.
+/// Returns the cell whose catalogue a source has. A catalogue without a cell number is the home cell's.
 pub(super) fn cell_of(source: &Source) -> Option<CellId> {
     let cells = source.catalogue.as_ref()?.cells();
     Some(cells.map_or(CellId::HOME, |cells| cells.own))
 }
 
-/// Returns the cell that is meant, unless no source has a catalogue. Replicas decide only if nothing else does.
+/// Returns the cell to recover, or `None` if no source has a catalogue. Replicas are used only if nothing else determines it.
 pub(super) fn choose(
     sources: &[&Source],
     wanted: Option<CellId>,
@@ -47,7 +47,7 @@ pub(super) fn choose(
     bail!(text)
 }
 
-/// Hides all that a replica has of other cells.
+/// Excludes a replica's data that belongs to other cells from the recovery.
 pub(super) fn narrow(replica: &mut Source, cluster: ClusterId, cell: CellId) -> anyhow::Result<()> {
     if replica
         .catalogue
@@ -58,7 +58,7 @@ pub(super) fn narrow(replica: &mut Source, cluster: ClusterId, cell: CellId) -> 
     }
     let follows_another = cell_of(replica).is_some_and(|own| own != cell);
     for database in replica.all_databases()? {
-        // A copy whose listing is damaged counts as one of the replica's own cell.
+        // If a copy's stored catalogue entry is unreadable, assume that the copy is from the replica's own cell.
         let listing = replica
             .directory_of(database)
             .and_then(|it| tidemark_replica::stored_listing(&it).ok()?);
@@ -80,7 +80,7 @@ pub(super) fn narrow(replica: &mut Source, cluster: ClusterId, cell: CellId) -> 
 }
 
 impl Remains<'_> {
-    /// Finds the local id of a copy on demand by its listing, for sources that have no catalogue.
+    /// Finds a database's local id in the entries stored with replicas' on-demand copies. For sources without a catalogue.
     pub(crate) fn listed_copy(&self, name_or_id: &str) -> anyhow::Result<Option<LocalId>> {
         let (uuid, mut found) = (name_or_id.parse().ok(), Vec::new());
         for source in self.sources.iter().filter(|it| it.is_replica()) {
@@ -102,7 +102,7 @@ impl Remains<'_> {
     }
 }
 
-/// Returns what the report calls a row of the catalogue, and whether a gap in it may lose a client's writes.
+/// Returns a catalogue entry's label in the report, and whether a gap in that database may lose client writes.
 pub(super) fn label(entry: &CatalogueEntry) -> (String, bool) {
     let name = entry.final_name();
     match entry.hidden() {

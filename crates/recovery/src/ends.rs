@@ -1,4 +1,4 @@
-//! Says up to which time the sources would reveal that something is missing at their end.
+//! Determines up to which time a recovery can detect that its sources lack their newest writes.
 //!
 //! A voter's log names the last position of every database. A history and a backup have a list of them ([`Ends`]), which is as
 //! old as their last write. Replicas, and the histories and backups of releases before 0.3.0, have neither.
@@ -16,23 +16,23 @@ use tidemark_protocol::env::Clock as _;
 use super::evidence::{Evidence, Goal, age, text};
 use super::{Found, Remains, Source};
 
-/// Reads the list in the folder of a history, as far as it is sound. Without one the result is empty.
+/// Reads the list of last positions in a history folder, up to the first corrupt record. Empty if the file is missing.
 pub(super) fn read(folder: &DiskPath) -> Ends {
     let mut ends = Ends::default();
-    // The records before a damaged one are an older list, and the report gives its time.
+    // Ignore the error: the records before a corrupt one form a valid older list, whose time the report shows.
     let _ = ends.read(&folder.join(Ends::FILE).read().unwrap_or_default());
     ends
 }
 
 impl Source {
-    /// When it last recorded the positions of all databases, in milliseconds since 1970.
+    /// When this source last recorded the positions of all databases, in milliseconds since 1970.
     pub(super) fn ends_ms(&self) -> Option<u64> {
         Some(self.ends.complete_ms).filter(|ms| self.ends.is_whole && *ms > 0)
     }
 }
 
 impl Remains<'_> {
-    /// Returns the sentence that limits the word "complete" for this goal, unless a voter's log or the time makes it needless.
+    /// Returns the report's caveat that lost writes may go undetected. `None` if a voter's log or the goal's time rules that out.
     pub(crate) fn limit(&self, goal: Goal) -> Option<String> {
         let current = self.sources.iter().filter(|it| !self.is_earlier(it));
         if current.clone().any(|it| it.log.is_some()) {
@@ -56,8 +56,8 @@ impl Remains<'_> {
         ))
     }
 
-    /// Finds the recorded histories that the catalogue does not list, and whose last state no source has any more. Returns
-    /// their local ids, each with what the report calls it. `listing` is the search that found `catalogue`.
+    /// Finds the recorded histories that the catalogue does not list, and whose last state no source has any more. Returns their
+    /// local ids, each with its label in the report. `listing` is the search that found `catalogue`.
     pub(super) fn lost_pasts(
         &self,
         listing: &Found<'_>,
@@ -75,7 +75,7 @@ impl Remains<'_> {
                     let event = match deletion.entry.hidden() {
                         None => "its deletion".to_owned(),
                         Some(Hidden::Given(cell)) => format!("its move to cell {cell}"),
-                        // No client has used such a copy.
+                        // Skip incoming copies and the registry: no client has used them.
                         Some(Hidden::Arriving | Hidden::Registry) => continue,
                     };
                     let (name, uuid) = (deletion.entry.final_name(), deletion.entry.uuid);
@@ -84,7 +84,7 @@ impl Remains<'_> {
                 }
             };
             let found = self.state(local, None, Goal::Newest, None)?;
-            // A log may prove the state too, but the new cell inherits only the histories.
+            // Check the histories themselves: a log may have the state too, but the new cell inherits only the histories.
             let histories = || found.evidence.histories.iter();
             let kept = histories().filter_map(|(_, it)| it.newest).max();
             let recorded = histories().filter_map(|(it, _)| it.ends.positions.get(&local));
@@ -96,7 +96,7 @@ impl Remains<'_> {
         Ok(lost)
     }
 
-    /// Names the histories that end before the position which their source has recorded.
+    /// Adds a note to the report for each history that ends before the last position that its source recorded.
     pub(super) fn note_short_histories(&self, evidence: &Evidence<'_>) {
         let database = evidence.database;
         for (source, history) in &evidence.histories {

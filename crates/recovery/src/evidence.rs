@@ -1,4 +1,4 @@
-//! What the sources have of one database: whole states, the transactions between states, and positions that are only mentioned.
+//! Collects the sources' data for one database: full states, transactions, and positions that are known without their content.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -9,10 +9,10 @@ use tidemark_protocol::{Epoch, LocalId, Position, Seq, ShortBookmark, StateCheck
 
 use super::Source;
 
-/// Blocks of each history that are searched for the checksum of files whose journal does not have it.
+/// How many blocks of each history are searched for the checksum of database files whose journal lacks it.
 const BLOCKS_SEARCHED_MAX: usize = 256;
 
-/// A position without its checksum. The name of a file tells no more.
+/// A position without its checksum, as in the name of a history file.
 pub(super) type Age = (Epoch, Seq);
 
 pub(super) fn age(position: Position) -> Age {
@@ -27,9 +27,9 @@ pub(super) fn text((epoch, seq): Age) -> String {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Goal {
     Newest,
-    /// The newest one at this time, in milliseconds since 1970.
+    /// The state that was current at this time, in milliseconds since 1970.
     Time(u64),
-    /// The caller compares the checksum, if it knows one.
+    /// The state with this epoch and sequence number. The caller compares the checksum, if it has one.
     Exactly(ShortBookmark),
 }
 
@@ -49,7 +49,7 @@ pub(super) struct DatabaseLogs<'s> {
     positions: &'s [Position],
 }
 
-/// All that is known of one database.
+/// The files, histories and log entries that the sources have for one database.
 #[derive(Debug)]
 pub(super) struct Evidence<'s> {
     pub(super) database: LocalId,
@@ -60,12 +60,12 @@ pub(super) struct Evidence<'s> {
     pub(super) left_behind: Option<Mention<'s>>,
 }
 
-/// The newest position that one part of a source mentions.
+/// The newest position that occurs in a source's database files, history or log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mention<'s> {
     pub(super) age: Age,
     pub(super) source: &'s Source,
-    /// The name by which the operator knows that part.
+    /// The name of the source or log, as shown to the operator.
     pub(super) name: &'s str,
 }
 
@@ -128,7 +128,7 @@ impl<'s> Evidence<'s> {
         }
     }
 
-    /// The positions in journals and histories. Only committed ones get there.
+    /// The positions in journals and histories, which record only committed states.
     fn committed(&self) -> impl Iterator<Item = Position> {
         let files = self.files.iter().flat_map(|(_, files)| &files.positions);
         let histories = self.histories.iter().flat_map(|(_, it)| it.positions());
@@ -198,7 +198,7 @@ impl<'s> Evidence<'s> {
         })
     }
 
-    /// When the first transaction that a history or log has was committed, in milliseconds since 1970.
+    /// The commit time of the earliest transaction in any history or log, in milliseconds since 1970.
     pub(super) fn first_ms(&self) -> Option<u64> {
         let blocks = self
             .histories

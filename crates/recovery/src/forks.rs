@@ -1,7 +1,7 @@
 //! Finds sources that hold different committed states at one position.
 //!
-//! That happens when a voter runs from an old snapshot of its disk, or when two cells got the same epoch. No state has the
-//! writes of both sides. A fork shows only where both sources still know a checksum for the same position.
+//! That happens when a voter runs from an old snapshot of its disk, or when two cells got the same epoch. No state has the writes of
+//! both sides. A fork shows only where both sources still have a checksum for the same position.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -18,7 +18,7 @@ pub(super) struct Link {
     is_committed: bool,
 }
 
-/// The transactions in the log of a lone source. Merged logs keep only one side of a fork.
+/// Lists the transactions in one source's log, by database. Merged logs cannot be used: they keep only one side of a fork.
 pub(super) fn links(logs: &[Logs<'_>]) -> HashMap<LocalId, Vec<Link>> {
     let mut links: HashMap<_, Vec<_>> = HashMap::new();
     for (database, all) in logs.iter().flat_map(|logs| &logs.replay.transactions) {
@@ -48,7 +48,7 @@ impl<'s> Side<'s> {
         let log = source.log.as_ref();
         let persisted = log.and_then(|log| log.persisted(evidence.database));
         let mut all: HashSet<_> = files.chain(histories).chain(persisted).collect();
-        // An entry of the log may have been refused or replaced. It counts if it continues the newest state or leads to one.
+        // A log entry may have been rejected or overwritten. Count it only if it extends the newest state or leads to a known state.
         let links = source.links.get(&evidence.database);
         let links = links.map_or(&[][..], Vec::as_slice);
         let mut newest = all.iter().copied().max_by_key(|at| age(*at));
@@ -68,7 +68,7 @@ impl<'s> Side<'s> {
         Self { source, states }
     }
 
-    /// The first position at which the other side is seen to have another state.
+    /// Returns the first position at which `other` is known to have a different state.
     fn differs_from(&self, other: &Self, evidence: &Evidence<'s>) -> Option<Age> {
         let mut own = self.states.iter();
         let seen = own.find(|(at, state)| other.states.get(*at).is_some_and(|it| it != *state));
@@ -95,19 +95,19 @@ impl<'s> Side<'s> {
 }
 
 struct Fork {
-    /// Whether a restore has ended the epoch, or the cell of one side.
+    /// Whether the fork predates a recovery: it is in an earlier epoch, or one side is from a replaced cell.
     is_earlier: bool,
     text: String,
 }
 
 impl Remains<'_> {
-    /// A sentence for each fork in the epoch of the state.
+    /// Returns a message for each fork in the epoch of the recovered state.
     pub(super) fn forks(&self, found: &Found<'_>) -> Vec<String> {
         let all = self.all_forks(found).into_iter();
         all.filter(|it| !it.is_earlier).map(|it| it.text).collect()
     }
 
-    /// A sentence on a fork of which an earlier restore took one side.
+    /// Returns a message about a fork that an earlier recovery resolved by taking one side.
     pub(super) fn earlier_fork(&self, found: &Found<'_>) -> Option<String> {
         let mut all = self.all_forks(found).into_iter();
         all.find(|it| it.is_earlier).map(|it| it.text)
@@ -115,7 +115,7 @@ impl Remains<'_> {
 
     fn all_forks(&self, found: &Found<'_>) -> Vec<Fork> {
         let (evidence, proved) = (&found.evidence, age(found.proved.position));
-        // The checksum of a bookmark chooses the side.
+        // Forks do not matter for an exact bookmark, whose checksum selects the side.
         if matches!(found.goal, Goal::Exactly(_)) || self.sources.len() < 2 {
             return Vec::new();
         }
@@ -131,7 +131,7 @@ impl Remains<'_> {
                 };
                 let is_earlier =
                     at.0 < proved.0 || self.is_earlier(one.source) || self.is_earlier(other.source);
-                // Each source is named, but not each pair.
+                // Skip a pair if both of its sources were already reported.
                 if !(named.insert((first, is_earlier)) | named.insert((second, is_earlier))) {
                     continue;
                 }

@@ -6,10 +6,10 @@
 //!    what belongs to other cells.
 //! 3. For each database, `evidence` lists what the sources have: whole states, the transactions between states, and positions
 //!    that are only mentioned.
-//! 4. `rebuild` begins at a whole state and applies transactions from any source. Each state must give the checksum of its position.
-//! 5. `losses` compares the result with the newest position that is mentioned, and judges damage that may hide a later one.
-//!    `forks` finds sources that contradict each other, and `uncatalogued` databases that the catalogue lacks. `ends` says up
-//!    to which time the sources would reveal a missing piece.
+//! 4. `rebuild` begins at a whole state and applies transactions from any source. Each state must match the checksum in its position.
+//! 5. `losses` compares the result with the newest position that is mentioned, and judges damage that may hide a later one. `forks`
+//!    finds sources that contradict each other, and `uncatalogued` databases that the catalogue lacks. `ends` determines up to which
+//!    time missing writes can be detected.
 //! 6. `new_cell` prints the result, and fills the data directory of a new node. Or `sqlite_files` writes single databases.
 
 mod cells;
@@ -39,12 +39,12 @@ pub use self::sqlite_files::write_files;
 use self::surviving_copies::{Found, Remains};
 use self::workspace::Workspace;
 
-/// Takes the text for the operator as it comes, because the work may take long.
+/// Callbacks that stream text to the operator, because a recovery may take long.
 #[derive(Clone, Copy, Debug)]
 pub struct Output {
-    /// Takes a piece of the report, with its line ends.
+    /// Prints a piece of the report. The text includes its newlines.
     pub report: fn(fmt::Arguments<'_>) -> io::Result<()>,
-    /// Takes one line that is not part of the report.
+    /// Prints one line that is not part of the report.
     pub note: fn(fmt::Arguments<'_>),
 }
 

@@ -1,17 +1,18 @@
-//! Says what a proved state lacks, or may lack.
+//! Reports the writes that a recovered state lacks, or may lack.
 //!
-//! A loss is certain if a source mentions a later position, if only in its list of [ends](super::ends). It is possible if damage
-//! hides how far a source went. Such damage is excused only by a source that must have whatever the damaged one had:
+//! A loss is certain if a source mentions a later position, even if only in its list of last positions ([ends](super::ends)). It is
+//! possible if damage hides how far a source went. Such damage is ignored only if another source must have all that the damaged one
+//! had:
 //!
-//! | damage | excused by |
+//! | damage | covered by |
 //! |---|---|
-//! | a voter's history or journal | its own log |
+//! | a voter's history or journal | that voter's log |
 //! | the end of another history, or a replica's journal | the logs of a majority of the voters, if they are no older |
-//! | a torn end that is older than a crash explains, or the folder of a history without any write | the same |
-//! | a batch of a copy | a later batch with that database; or a log or sound copy with a transaction as new as the batch |
+//! | a torn end that is older than a crash explains, or the folder of a history without any write | as in the previous row |
+//! | a batch of a backup | a later batch with that database; or a log or intact backup with a transaction as new as the batch |
 //! | a log | the other logs, entry by entry |
 //!
-//! No source can show that a later write never existed. A source that is merely old gives an old state without a loss.
+//! No source can show that a later write never existed. A source that is merely old gives an old state, and no loss is reported.
 
 use std::convert::Infallible;
 
@@ -37,17 +38,17 @@ const FIRST_WRITE: Position = Position {
     checksum: StateChecksum(0),
 };
 
-/// A crash tears only what was written shortly before it. Systems write their caches out well within this time.
+/// A crash can only tear recent writes. Operating systems flush their caches well within this time.
 const TORN_WITHIN_MS: u64 = 5 * 60 * 1000;
 
-/// Whether a restore left behind writes that the state at `at` has.
+/// Whether the state at `at` has writes that an earlier recovery discarded.
 pub(super) fn is_abandoned(evidence: &Evidence<'_>, catalogue: &Catalogue, mut at: Age) -> bool {
     let mut position = evidence.positions().find(|position| age(*position) == at);
     if let Some(first) = position {
         if first.checksum == genesis_position().checksum {
             return false;
         }
-        // The state that an epoch began with has no write of that epoch.
+        // The first state of an epoch is a copy of an earlier state, so check that earlier state instead.
         let earlier = evidence.positions().filter(|it| begins_with(&first, *it));
         if let Some(earliest) = earlier.min_by_key(|it| age(*it)) {
             (position, at) = (Some(earliest), age(earliest));
@@ -63,13 +64,13 @@ pub(super) fn is_abandoned(evidence: &Evidence<'_>, catalogue: &Catalogue, mut a
     }
 }
 
-/// Whether the catalogue has on record that a restore brought this database back.
+/// Whether the catalogue records that this database went through a recovery.
 pub(super) fn was_restored(catalogue: &Catalogue, database: LocalId) -> bool {
     catalogue.fate(database, FIRST_WRITE) != Fate::Unrecorded
 }
 
 impl Found<'_> {
-    /// The state in a few words.
+    /// A short description of the recovered state, for the report.
     pub(crate) fn describe(&self, has_losses: bool) -> String {
         if has_losses && self.proved.from.is_empty() {
             return "no state of it can be proved".to_owned();
@@ -77,7 +78,7 @@ impl Found<'_> {
         self.proved.to_string()
     }
 
-    /// A remark for a time before the first write that the sources have.
+    /// Returns a hint with the earliest available time, if the requested time is before the sources' first write.
     pub(crate) fn earliest(&self) -> Option<String> {
         let Goal::Time(time_ms) = self.goal else {
             return None;
@@ -91,7 +92,7 @@ impl Found<'_> {
 }
 
 impl Remains<'_> {
-    /// A sentence for each reason to think that the state is older than the wanted one.
+    /// Returns a message for each sign that the recovered state is older than the requested one.
     pub(crate) fn losses(&self, found: &Found<'_>) -> Vec<String> {
         let certain = self.certain_loss(found);
         let mut losses = Vec::from_iter(certain.or_else(|| self.cut_off_writes(found)));
@@ -117,14 +118,14 @@ impl Remains<'_> {
         losses
     }
 
-    /// Returns a sentence if a wrong clock may have put a transaction on the wrong side of the wanted time.
+    /// Returns a message if a wrong clock may have put a transaction on the wrong side of the requested time.
     pub(crate) fn doubtful_time(&self, found: &Found<'_>) -> Option<String> {
         let Goal::Time(time_ms) = found.goal else {
             return None;
         };
         let catalogues = self.sources.iter().filter_map(|it| it.catalogue.as_ref());
         let steps = Vec::from_iter(catalogues.flat_map(Catalogue::clock_steps).copied());
-        // A cell that was set back, and has not caught up, may have been the one with the wrong time.
+        // If the cell's clock was set back and has not caught up, it may still be wrong. Use its last recorded time as the present.
         let last_ms = self.sources.iter().filter_map(|it| it.ends_ms()).max();
         let is_set_back = |ms: &u64| steps.iter().any(|it| it.to_ms.max(*ms) < it.from_ms);
         let now_ms = last_ms
@@ -139,7 +140,7 @@ impl Remains<'_> {
                     let times = block
                         .open()
                         .map(|it| Vec::from_iter(it.points().iter().map(|it| it.clock_ms)));
-                    // A damaged block is reported by itself.
+                    // Use the header's time for a damaged block. The damage is reported elsewhere.
                     Ok::<_, Infallible>(times.unwrap_or_else(|_| vec![block.header.clock_ms]))
                 },
             };
@@ -148,7 +149,7 @@ impl Remains<'_> {
         is_doubtful.then(|| DOUBTFUL_TIME.to_owned())
     }
 
-    /// A sentence on the writes that are known to be missing, or on why no source can tell.
+    /// Returns a message about writes that are known to be missing, or about why the sources cannot show whether any are.
     pub(crate) fn certain_loss(&self, found: &Found<'_>) -> Option<String> {
         let (evidence, proved) = (&found.evidence, age(found.proved.position));
         let newest = evidence.newest();
@@ -189,7 +190,7 @@ impl Remains<'_> {
         })
     }
 
-    /// A sentence on the writes that the header of a torn block names. A history has only committed writes, whatever tore it.
+    /// Returns a message about the writes lost in a torn block. They were committed, because a history records no others.
     fn cut_off_writes(&self, found: &Found<'_>) -> Option<String> {
         let proved = age(found.proved.position);
         let histories = found.evidence.histories.iter();
@@ -205,9 +206,9 @@ impl Remains<'_> {
         })
     }
 
-    /// Whether a source that would have every write to the database knows the database, and has none.
+    /// Whether the database is provably empty: a source that would have all its writes lists it, and has none.
     pub(super) fn is_known_empty(&self, database: LocalId) -> bool {
-        // The record of a restore shows that the database had content then.
+        // A database is not empty if the catalogue records that a recovery kept its first write.
         let may_be_empty = |own: &Catalogue| {
             own.get(database).is_some() && own.fate(database, FIRST_WRITE) != Fate::Kept
         };
@@ -286,7 +287,7 @@ impl Remains<'_> {
                 None => logs.replay.has_majority && newest_ms >= backup.newest_ms(),
             }
         });
-        // A history of a voter that was killed is no witness: it writes each database at its own pace.
+        // Only another backup can cover the gap. A crashed voter's history cannot: it flushes each database at a different time.
         let mut backups = evidence.histories.iter().filter(|(it, _)| it.is_backup());
         by_log
             || backups.any(|(other, history)| {
@@ -298,7 +299,7 @@ impl Remains<'_> {
             })
     }
 
-    /// A sentence on the writes that a source has and that an earlier recovery left behind.
+    /// Returns a message about writes that a source still has, and that an earlier recovery discarded.
     pub(super) fn abandoned(&self, found: &Found<'_>, catalogue: &Catalogue) -> Option<String> {
         let (evidence, epoch) = (&found.evidence, found.proved.position.epoch);
         let database = evidence.database;

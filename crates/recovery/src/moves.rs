@@ -17,13 +17,13 @@ const READ_WAIT: Duration = Duration::from_secs(60);
 /// The moves into and out of a cell.
 #[derive(Default)]
 pub(crate) struct Moves {
-    /// Oldest first.
+    /// The catalogue's records of moves, oldest first.
     rows: Vec<MoveRow>,
     pub(crate) requests: Vec<MovedRequests>,
 }
 
 impl Moves {
-    /// Reads them from the newest catalogue. It also knows where a database was before it came here.
+    /// Reads the moves from the newest catalogue, which also records where a database was before it came to this cell.
     pub(crate) fn read(remains: &Remains<'_>) -> anyhow::Result<Self> {
         let (directory, id) = (remains.workspace.new_path(), LocalId::CATALOGUE);
         directory.create_dir()?;
@@ -56,13 +56,13 @@ impl Moves {
         arrival.map_or(local.uuid_if_first(), |row| row.uuid)
     }
 
-    /// The last database of this name that moved, if it was in another cell at `goal`.
+    /// Returns the UUID of the last moved database with this name, if it was in another cell at `goal`.
     pub(super) fn absent(&self, name: &str, goal: Goal) -> Option<DatabaseId> {
         let uuid = self.rows.iter().rfind(|row| row.name == name)?.uuid;
         self.local(uuid, goal).is_err().then_some(uuid)
     }
 
-    /// Fails if the state is another cell's. Both cells of a move have the state that was handed over.
+    /// Returns the database's local id at `goal`, or fails if another cell had it then. Both cells have the handover state.
     pub(super) fn local(&self, uuid: DatabaseId, goal: Goal) -> anyhow::Result<LocalId> {
         let is_departure = |row: &MoveRow| row.state == RowState::Given;
         let handed_over = |row: &MoveRow| row.position.map(ShortBookmark::from);

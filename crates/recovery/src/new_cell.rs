@@ -1,8 +1,8 @@
 //! Reports on every database, and fills the data directory of a node that begins a cell with them.
 //!
 //! The directory is marked as unfinished first, and as complete last, after everything in it is synced. No node starts on it in
-//! between. If the recovery fails or is refused, the directory is emptied again. Nothing in it says who the node is: its first
-//! start decides that.
+//! between. If the recovery fails or is refused, the directory is emptied again. It has no node identity yet: the first start creates
+//! one.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -26,22 +26,22 @@ use super::options::Keys;
 use super::surviving_copies::install;
 use super::{Found, Options, Output, Remains, Source, Workspace, cells};
 
-/// Databases that a message names.
+/// A message lists at most this many databases.
 const NAMES_MAX: usize = 10;
-/// Transactions of the log that are packed into one block of the history, at most.
+/// At most this many transactions from the log go into one history block.
 const BLOCK_COUNT_MAX: usize = 1024;
-/// A block ends once it has so many bytes.
+/// The size at which a history block ends.
 const BLOCK_BYTES: usize = 8 << 20;
 
 const BEFORE_CELLS: &str = "it is from before other cells joined. It makes a cluster of its own, which they cannot rejoin and \
      which must not run beside them";
 
-/// How to treat writes that a source has and that an earlier recovery left behind.
+/// How to treat writes that a source has and that an earlier recovery discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Abandoned {
-    /// The operator has named that source, and may expect its writes.
+    /// Report the writes as lost. The operator named their source, and may expect them.
     IsLoss,
-    /// The backups of earlier cells stay in a store, and are found there without being named.
+    /// Only print a note. The backups of earlier cells stay in a store, so they are found without being named.
     IsNoted,
 }
 
@@ -147,7 +147,7 @@ pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Removes what a recovery has written. The mark is a file, and goes after the folders.
+/// Removes what a recovery has written. Folders go first, so that the file that marks it as unfinished outlasts them.
 fn empty(data: &DiskPath) -> std::io::Result<()> {
     let paths = data.list()?;
     let (folders, files): (Vec<_>, _) = paths.into_iter().partition(|path| path.is_dir());
@@ -155,7 +155,7 @@ fn empty(data: &DiskPath) -> std::io::Result<()> {
     files.iter().try_for_each(DiskPath::remove_file)
 }
 
-/// The folders that a recovery writes the proved states to.
+/// The folders that a recovery writes the verified states to.
 struct Target<'t> {
     data: &'t DiskPath,
     /// A folder of histories for the transactions that were replayed from logs.
@@ -168,7 +168,7 @@ impl Target<'_> {
     }
 }
 
-/// Returns the verdict of [`find_all`].
+/// Writes the recovered databases and their histories into `data`. Returns the summary from [`find_all`].
 fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<String> {
     let workspace = remains.workspace;
     let target = Target {
@@ -207,8 +207,8 @@ fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &DiskPath) -> anyho
     Ok(verdict)
 }
 
-/// Finds and prints the state of every database, and writes it below `target`. Returns the positions of those with content,
-/// and the words that say how complete a cell of them is.
+/// Finds and prints the state of every database, and writes it below `target`. Returns the positions of those with content, and a
+/// summary of how complete the recovery is.
 fn find_all(
     remains: &Remains<'_>,
     recovery: Recovery<'_>,
@@ -219,7 +219,7 @@ fn find_all(
         (found, Some(catalogue)) => (found, catalogue),
         (found, None) => return Err(no_catalogue(remains, &found)?),
     };
-    // A database that lacked its content then never gets it: the first leader removes it from the catalogue.
+    // Skip databases that had no content yet. They never get it, and the first leader removes them from the catalogue.
     let listed = catalogue
         .finished()
         .chain(catalogue.hidden())
@@ -274,7 +274,7 @@ fn find_all(
         }
     }
     if remains.has_cells {
-        // A database that came back has the history of each earlier stay under another local id.
+        // A database that moved away and back has earlier histories under other local ids, so compare by UUID.
         let uuids = gone.into_iter().map(|local| moves.uuid_of(local));
         gone = uuids
             .filter(|uuid| catalogue.get(catalogue.local(*uuid)).is_none())
@@ -404,7 +404,7 @@ fn some_of(all: &[impl ToString]) -> String {
     }
 }
 
-/// The last requests that led to the state. Their clients may not know that yet, and send them again.
+/// Collects the ids of the last requests that led to the state, so that a client's retry does not run twice.
 fn requests(remains: &Remains<'_>, found: &Found<'_>, moves: &Moves) -> RestoredRequests {
     let (evidence, state) = (&found.evidence, found.proved.position);
     let mut requests = RestoredRequests::default();
@@ -413,7 +413,7 @@ fn requests(remains: &Remains<'_>, found: &Found<'_>, moves: &Moves) -> Restored
     let ends = blocks.clone().filter(|it| state.reached(&it.header.last));
     let newest_ms = ends.map(|block| block.header.clock_ms).max().unwrap_or(0);
     let since_ms = newest_ms.saturating_sub(RestoredRequests::AGE_MS);
-    // The search for the state has named the blocks and entries that cannot be read.
+    // Skip unreadable blocks and log entries: the search for the state has already reported them.
     for block in blocks.filter(|block| block.header.clock_ms >= since_ms) {
         for point in block.open().iter().flat_map(|block| block.points()) {
             if let Some(request) = point.request {
@@ -421,7 +421,7 @@ fn requests(remains: &Remains<'_>, found: &Found<'_>, moves: &Moves) -> Restored
             }
         }
     }
-    // The record of a move has no id of its own, but a table of requests.
+    // Read every transaction of a database that moved here: the move's record has no request id, but carries a request table.
     let has_arrived = moves.uuid_of(evidence.database) != evidence.database.uuid_if_first();
     let logged = (evidence.logged()).filter(|it| has_arrived || it.header.request.is_some());
     for transaction in logged.filter_map(|logged| logged.read().ok()) {
@@ -440,7 +440,7 @@ fn requests(remains: &Remains<'_>, found: &Found<'_>, moves: &Moves) -> Restored
     {
         requests.add_missing(&moved.requests, moved.position, moved.at_ms);
     }
-    // A write that is not part of the state has to run again.
+    // Drop the requests whose writes are not in the recovered state, so that their retries run again.
     let epochs = evidence.epochs();
     requests.retain(|at| {
         let later = epochs.iter().filter(|first| first.epoch > at.epoch);
@@ -483,7 +483,7 @@ fn keep_logged(evidence: &Evidence<'_>, end: Position, directory: &DiskPath) -> 
     };
     let mut history = Appender::begin(directory, start)?;
     let (mut block, mut bytes) = (Vec::new(), 0);
-    // The log of a voter that runs may have been purged meanwhile. Its history has the rest then.
+    // A running voter may have purged its log meanwhile. In that case its history has the remaining transactions.
     for transaction in way.iter().rev().map_while(|logged| logged.read().ok()) {
         let length = transaction.encoded().len();
         if bytes + length > BLOCK_BYTES || block.len() == BLOCK_COUNT_MAX {
@@ -496,7 +496,7 @@ fn keep_logged(evidence: &Evidence<'_>, end: Position, directory: &DiskPath) -> 
     Ok(history.append(&block)?)
 }
 
-/// The folders of all histories. Of each cell's backups, the one that goes furthest is fetched whole for each database.
+/// Returns the folders of all histories. Fully downloads each database from each cell's most up-to-date backup.
 fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<DiskPath>> {
     let backups: Vec<_> = remains.sources.iter().filter(|it| it.is_backup()).collect();
     let cells: BTreeSet<_> = backups.iter().map(|backup| backup.epoch).collect();
@@ -514,7 +514,7 @@ fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<DiskPath>> {
             }
         }
     }
-    // This comes last, because a branch needs its parent's history from the same backup.
+    // Drop partial downloads last, because a branch needs its parent's history from the same backup.
     for &database in &all {
         backups
             .iter()
@@ -524,8 +524,8 @@ fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<DiskPath>> {
     Ok(folders.filter(|folder| folder.exists()).collect())
 }
 
-/// Waits until the second of the epoch is over, so that the next recovery gets a later one. A clock that is further behind is
-/// not waited for.
+/// An epoch is a Unix time in seconds. Waits until that second is over, so that the next recovery gets a later epoch. The wait is at
+/// most one second, even if the clock is further behind.
 fn wait_past(epoch: Epoch) {
     let over_ms = (u64::from(epoch.0) + 1) * 1000;
     let left_ms = over_ms.saturating_sub(SystemClock.unix_ms());
@@ -533,7 +533,7 @@ fn wait_past(epoch: Epoch) {
     std::thread::sleep(Duration::from_millis(left_ms.min(1000)));
 }
 
-/// The time in seconds: later than that of any cluster that was restored before, and than the epochs of `old` ones.
+/// Returns the Unix time in seconds as a new epoch, so that it follows earlier recoveries. It also exceeds every `old` epoch.
 fn new_epoch(old: impl Iterator<Item = Epoch>) -> Epoch {
     let now = u32::try_from(SystemClock.unix_ms() / 1000).unwrap_or(u32::MAX);
     let newest = old.map(|epoch| epoch.0).max().unwrap_or(0);

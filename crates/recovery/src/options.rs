@@ -57,7 +57,7 @@ pub struct Options {
 /// The keys of data directories.
 #[derive(Debug)]
 pub(crate) struct Keys {
-    /// All that are given. If the new directory has one, that is the first.
+    /// All given keys. If the new directory has a key, it comes first.
     pub(crate) all: Option<NodeKeys>,
     encrypts_target: bool,
 }

@@ -1,11 +1,11 @@
-//! Rebuilds the newest state of a database that the evidence proves.
+//! Rebuilds the newest state of a database that the sources can supply with a matching checksum.
 //!
 //! A rebuild begins at a whole state: the files of a node, an image, a branch's origin, or the empty database. It applies the
 //! next transactions from any history or log that has them, and compares the checksum after each step. If a block or an entry
 //! fails, another takes its place.
 //!
-//! Files whose checksum fits no position are replayed from the first entry of their journal, as a voter does after a loss of
-//! power. They count only once a later state has its checksum.
+//! Files whose checksum matches no position are replayed from the first entry of their journal, as a voter does after a loss of
+//! power. They are accepted only once a later state matches its checksum.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -22,12 +22,12 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum, with_causes}
 use super::evidence::{Age, Evidence, age, begins_with};
 use super::{Source, Workspace};
 
-/// A state whose pages gave the checksum of its position.
+/// A rebuilt state whose pages matched the checksum in its position.
 #[derive(Clone, Debug)]
 pub(crate) struct Proved {
     pub(crate) position: Position,
     pub(super) bytes: u64,
-    /// The sources of its pages, in the order in which they were used.
+    /// The sources of the state's pages, in the order in which they were used.
     pub(super) from: Vec<String>,
 }
 
@@ -49,8 +49,8 @@ enum Start<'p> {
     Empty,
 }
 
-/// Proves the newest state up to `limit`, and writes it to `file` if one is given. The file is not synced. `origin` is the
-/// first state of a branch, in a database file.
+/// Rebuilds and verifies the newest state up to `limit`, and writes it to `file` if one is given. The file is not synced. `origin` is
+/// the first state of a branch, in a database file.
 pub(super) fn prove(
     evidence: &Evidence<'_>,
     origin: Option<(&DiskPath, &Proved)>,
@@ -58,12 +58,12 @@ pub(super) fn prove(
     file: Option<&DiskPath>,
     workspace: &Workspace,
 ) -> anyhow::Result<Proved> {
-    // Each with the newest position that it may be at.
+    // Collect the states that a rebuild can start from, each with the newest position that it may be at.
     let mut starts = Vec::new();
     for (source, files) in &evidence.files {
         let newest = files.positions.last().filter(|_| !files.is_journal_damaged);
         let newest = newest.map_or(limit, |newest| age(*newest));
-        // Files that are past the limit come last: they hardly have an earlier state.
+        // Try files that are past the limit last: they are unlikely to hold an earlier state.
         let newest = Some(newest).filter(|newest| *newest <= limit);
         starts.push((newest, Start::Files(source, files)));
     }
@@ -81,7 +81,7 @@ pub(super) fn prove(
     let draft = file.map(|_| workspace.new_path());
     let mut best: Option<Proved> = None;
     for (newest, start) in starts {
-        // An older start of the same epoch would stop where the best one has stopped.
+        // Skip older starting states of the same epoch: they would get no further than the best result so far.
         let is_useless = |at: Age| at == limit || at.0 == limit.0 && newest.unwrap_or(limit) <= at;
         if best
             .as_ref()
@@ -106,7 +106,7 @@ pub(super) fn prove(
         }
     }
     if let Some(draft) = draft {
-        // It is there only if the last rebuild was not the best, and goes with the workspace at the latest.
+        // Ignore the error: the file exists only if the last rebuild was not the best, and is removed with the workspace anyway.
         let _ = draft.remove_file();
     }
     best.context("no state lies before the wanted position")
@@ -119,7 +119,7 @@ struct Rebuild<'p> {
     epochs: Vec<Position>,
     /// The transactions of the logs by the position at which they begin, each with the name of its logs.
     logged: HashMap<Position, (&'p str, &'p LoggedTransaction)>,
-    /// The blocks that have failed.
+    /// The blocks that could not be read or gave a wrong checksum.
     failed: HashSet<*const Salvaged>,
 }
 
@@ -150,10 +150,10 @@ impl<'p> Rebuild<'p> {
         }
     }
 
-    /// Applies transactions for as long as there are any. Returns `None` if no state had its checksum. Fails only if `file`
-    /// cannot be written.
+    /// Applies transactions for as long as there are any. Returns `None` if the result does not match its checksum. Fails only if
+    /// `file` cannot be written.
     fn run(&mut self, start: Start<'p>, file: Option<&DiskPath>) -> io::Result<Option<Proved>> {
-        // A step that spoils the pages is excluded, and the rebuild begins again.
+        // If a block or log entry corrupts the pages, exclude it and restart the rebuild.
         'again: loop {
             let mut draft = Draft::new(file)?;
             let Some((mut at, mut from)) = self.begin(start, &mut draft) else {
@@ -194,7 +194,7 @@ impl<'p> Rebuild<'p> {
         }
     }
 
-    /// Reads the pages of a start. Returns the position that they are taken for, and the names of their sources.
+    /// Loads the pages of a starting state. Returns their assumed position, and the names of their sources.
     fn begin(&self, start: Start<'p>, draft: &mut Draft) -> Option<(Position, Vec<&'p str>)> {
         let database = self.evidence.database;
         let note = |source: &Source, text: &str| {
@@ -207,7 +207,7 @@ impl<'p> Rebuild<'p> {
                 return Some((genesis_position(), Vec::new()));
             }
             Start::Origin(path, first) => {
-                // Pages that cannot be read fail the checksum.
+                // Read errors need no handling here: missing pages fail the checksum later.
                 let (mut file, mut content) = (path.open().ok()?, [0; PAGE_SIZE]);
                 for page in 1.. {
                     if file.read_exact(&mut content).is_err() {
@@ -256,7 +256,7 @@ impl<'p> Rebuild<'p> {
         epochs.rfind(|first| begins_with(first, at)).copied()
     }
 
-    /// Applies the next block or entry. Returns its source, and the position that it leads to or why it broke off.
+    /// Applies the next block or log entry. Returns its source, and the resulting position or an error message.
     fn step(
         &mut self,
         at: Position,
@@ -349,12 +349,12 @@ impl<'p> Rebuild<'p> {
     }
 }
 
-/// The pages of a state that is being made. It takes eight bytes of memory for each.
+/// The pages of a state that is being rebuilt. It uses eight bytes of memory for each page.
 struct Draft {
     file: Option<DiskFile>,
     hashes: Vec<u64>,
     checksum: StateChecksum,
-    /// The first write that failed. It must not pass for damage in a source.
+    /// The first write error. It is kept separately so that it is not mistaken for damage in a source.
     written: io::Result<()>,
 }
 

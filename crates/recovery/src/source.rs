@@ -1,4 +1,4 @@
-//! Something that is left of a cluster: the directory of a node, the folder of a history, or one backup.
+//! A source to recover from: the directory of a node, the folder of a history, or one backup.
 //!
 //! Files of a source are only ever opened for reading. A backup is fetched into the workspace: at first only the last segment of
 //! a database, which shows how far the backup goes.
@@ -25,33 +25,33 @@ use tokio::runtime::Handle;
 use super::forks::Link;
 use super::{Options, Workspace, ends};
 
-/// One source. It has any of these parts.
+/// One source of a recovery. It may have database files, a history, a Raft log or a backup.
 #[derive(Debug, Default)]
 pub(crate) struct Source {
-    /// The name by which the operator knows the source.
+    /// The source's name, as shown to the operator.
     pub(super) name: String,
     /// The folder of a node's databases.
     pub(super) databases: Option<DiskPath>,
     /// The folder of a history, or the one that a backup is fetched to.
     pub(super) history: Option<DiskPath>,
-    /// How far its histories should go. It is read before them, because a voter may still be writing.
+    /// The expected last position of each history. It is read before the histories, because a voter may still be writing.
     pub(super) ends: Ends,
     pub(super) log: Option<SalvagedLog>,
     /// The batches that a backup has lost.
     pub(super) gaps: Vec<BatchGap>,
-    /// The newest epoch of its catalogue. Each restore begins a later one.
+    /// The newest epoch of the source's catalogue. Each restore begins a later one.
     pub(super) epoch: Option<Epoch>,
-    /// The newest catalogue that it proves by itself.
+    /// The newest catalogue that can be rebuilt from this source alone.
     pub(super) catalogue: Option<Catalogue>,
-    /// The position of that catalogue.
+    /// The position of `catalogue`.
     pub(super) catalogue_at: Option<Position>,
-    /// The transactions of each database in its own log, in their order.
+    /// The transactions of each database in this source's log, in log order.
     pub(super) links: HashMap<LocalId, Vec<Link>>,
-    /// A replica's copies on demand, each with its entry and a state of the catalogue that has it.
+    /// A replica's on-demand copies, each with its catalogue entry and a position of the catalogue that has this entry.
     pub(super) listings: HashMap<LocalId, (CatalogueEntry, Position)>,
-    /// A replica's copies of other cells, which count as absent.
+    /// A replica's copies of other cells' databases, which the recovery ignores.
     pub(super) foreign: BTreeSet<LocalId>,
-    /// Whether it is the directory of a recovery that did not end.
+    /// Whether the source is the target directory of an unfinished recovery.
     is_unfinished: bool,
     backup: Option<Backup>,
     newest_ms: OnceCell<u64>,
@@ -70,7 +70,7 @@ enum Fetched {
     All,
 }
 
-/// The folder of this machine that a source names, if it names one.
+/// Returns the local folder for a source's path or `file://` URL, or `None` for any other URL.
 pub fn local_folder(given: &Path) -> Option<&Path> {
     if !BackupStore::is_url(given) {
         return Some(given);
@@ -79,7 +79,7 @@ pub fn local_folder(given: &Path) -> Option<&Path> {
 }
 
 impl Source {
-    /// Opens all that the operator has named. Blocks.
+    /// Opens all sources that the operator has named. This call blocks.
     pub(crate) fn open_all(
         given: &[DiskPath],
         options: &Options,
@@ -120,7 +120,7 @@ impl Source {
         workspace: &Workspace,
     ) -> anyhow::Result<Vec<Self>> {
         if let Some(folder) = local_folder(given).map(|it| given.with_path(it)) {
-            // Opening a store would create its folder.
+            // Check first that the folder exists, because opening it as a store would create it.
             folder.list()?;
             let folder = folder.canonicalize()?;
             let above = folder.parent().filter(|_| folder.ends_with(ARCHIVE));
@@ -167,7 +167,7 @@ impl Source {
         }
     }
 
-    /// A history in a data directory comes with the voter's log, which has the writes of the last seconds.
+    /// Opens a history folder. If it is inside a data directory, opens the whole voter, whose log has the most recent writes.
     fn history_folder(folder: &DiskPath) -> anyhow::Result<Self> {
         let paths = [
             folder.with_path(std::path::absolute(folder)?),
@@ -185,7 +185,7 @@ impl Source {
         };
         let mut voter = Self::node(directory);
         if is_running(directory) {
-            // They would mention positions that came after the log was read.
+            // Ignore a running voter's database files: they would have positions newer than the log that was just read.
             voter.databases = None;
         }
         Ok(voter)
@@ -248,7 +248,7 @@ impl Source {
         Ok(())
     }
 
-    /// What it is, in a few words.
+    /// A short description of the kind of source, for messages.
     pub(super) fn kind(&self) -> &'static str {
         match (&self.log, &self.databases, &self.history, &self.backup) {
             (Some(_), ..) => "a voter",
@@ -266,7 +266,7 @@ impl Source {
         self.backup.is_some()
     }
 
-    /// Whether its history has every database that was written to.
+    /// Whether the source's history has every database that was written to.
     pub(super) fn has_whole_history(&self) -> bool {
         let backup = self.backup.as_ref();
         let history = self.history.as_ref();
@@ -274,7 +274,7 @@ impl Source {
             && history.is_some_and(|folder| history_is_whole(folder).unwrap_or(false))
     }
 
-    /// The databases of which it has files or a history.
+    /// The databases of which the source has files or a history.
     pub(super) fn all_databases(&self) -> anyhow::Result<BTreeSet<LocalId>> {
         let backup = self.backup.as_ref();
         let mut all = backup
@@ -286,7 +286,7 @@ impl Source {
         Ok(&all - &self.foreign)
     }
 
-    /// When the newest transaction in its history was committed, or an earlier time, in milliseconds since 1970.
+    /// A lower bound for the commit time of the newest transaction in the source's history, in milliseconds since 1970.
     pub(super) fn newest_ms(&self) -> u64 {
         *self.newest_ms.get_or_init(|| {
             if let Some(backup) = &self.backup {
@@ -306,7 +306,7 @@ impl Source {
         (!self.foreign.contains(&database)).then_some(directory)
     }
 
-    /// The folder of a database in its history, if that is on this machine and has one.
+    /// The folder of a database's history, if it exists and the source is not a backup.
     pub(super) fn history_folder_of(&self, database: LocalId) -> Option<DiskPath> {
         let folder = self.history.as_ref()?.join(database.to_string());
         (!self.is_backup() && folder.is_dir()).then_some(folder)
@@ -316,7 +316,7 @@ impl Source {
         Stored::open(&self.directory_of(database)?, database)
     }
 
-    /// The history of a database. For a backup, this is only its end, until [`Source::fetch_all_of`].
+    /// The history of a database. For a backup, this is only the last segment, until [`Source::fetch_all_of`].
     pub(super) fn history_of(&self, database: LocalId) -> anyhow::Result<Option<Salvage>> {
         let Some(folder) = &self.history else {
             return Ok(None);
@@ -347,7 +347,7 @@ impl Source {
         })))
     }
 
-    /// Whether it is a backup that has not been fetched for all of this database's history.
+    /// Whether the source is a backup from which this database's history is not fully downloaded yet.
     pub(super) fn has_more_of(&self, database: LocalId) -> bool {
         let backup = self.backup.as_ref();
         backup.is_some_and(|backup| {
@@ -357,11 +357,11 @@ impl Source {
 
     pub(super) fn fetch_all_of(&self, database: LocalId) -> anyhow::Result<()> {
         if let Some(Backup { fetch, fetched }) = &self.backup {
-            // What the backup lacks shows as damage in the files.
+            // Ignore the list of missing parts: they show up later as damage in the downloaded files.
             let all = Handle::current().block_on(fetch.database(database));
             all.with_context(|| self.fetching(database))?;
             fetched.borrow_mut().insert(database, Fetched::All);
-            // The history of a branch may begin in its parent's. A link that cannot be read shows as damage too.
+            // Fetch the parent too, because a branch's history may link to it. An unreadable link shows up later as damage.
             if let Ok(Some(tidemark_archive::Link { origin, .. })) =
                 tidemark_archive::Link::read(&fetch.folder().join(database.to_string()))
                 && !matches!(fetched.borrow().get(&origin.database), Some(Fetched::All))
@@ -372,7 +372,7 @@ impl Source {
         Ok(())
     }
 
-    /// Removes from the workspace what was fetched of a database's history, unless that is all of it.
+    /// Removes a partly downloaded history from the workspace. A complete one stays.
     pub(super) fn drop_part_of(&self, database: LocalId) -> anyhow::Result<()> {
         let Some(Backup { fetch, fetched }) = &self.backup else {
             return Ok(());
@@ -411,7 +411,7 @@ fn is_running(directory: &DiskPath) -> bool {
     })
 }
 
-/// The folders in a directory, by name. None if it does not exist.
+/// Lists the folders in a directory, sorted by name. A missing directory has none.
 fn folders(directory: &DiskPath) -> anyhow::Result<Vec<DiskPath>> {
     let listed = if_there(directory.list()).map(Option::unwrap_or_default);
     let mut paths = listed.with_context(|| format!("list '{}'", directory.display()))?;
@@ -423,7 +423,7 @@ fn folders(directory: &DiskPath) -> anyhow::Result<Vec<DiskPath>> {
 fn databases_in(directory: &DiskPath) -> anyhow::Result<Vec<LocalId>> {
     let named = |path: &DiskPath| {
         let name = path.file_name()?.to_str()?;
-        // The name of a backup has 32 hex digits too.
+        // Require the canonical UUID form, because a backup's name also has 32 hex digits.
         name.parse()
             .ok()
             .filter(|id: &LocalId| id.to_string() == name)

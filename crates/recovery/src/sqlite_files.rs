@@ -1,7 +1,8 @@
 //! Writes databases as of some moment as ordinary SQLite files.
 //!
-//! It reads files alone: the node that wrote them may run, be stopped, or be lost but for its history. Names are those of the
-//! catalogue at the time that is asked for. The sources are of one cell, and have the states from a database's time there.
+//! It only reads files: the node that wrote them may be running, stopped, or lost except for its history. Names are resolved in the
+//! catalogue as of the requested time. The sources belong to one cell, and only have a database's states from while it was in that
+//! cell.
 
 use anyhow::{Context as _, ensure};
 use tidemark_catalogue::Catalogue;
@@ -114,7 +115,7 @@ fn write_each(
     Ok(())
 }
 
-/// The database of a name or UUID, and why a name may have gone to another database since.
+/// Resolves a name or UUID. Also returns warnings if the catalogue may be stale, so that the name may have been reassigned.
 fn resolve(
     name: &str,
     remains: &Remains<'_>,

@@ -1,7 +1,7 @@
 //! The sources of one cluster, and the search for a state among them.
 //!
-//! A cluster is known by the key in its catalogue, and keeps it over restores. Each restore begins a new cell with a later epoch.
-//! The sources of the newest cell say what the newest state is. Those of earlier cells only supply states and transactions that
+//! A cluster is identified by the key in its catalogue, and keeps it over restores. Each restore begins a new cell with a later
+//! epoch. The sources of the newest cell determine the newest state. Those of earlier cells only supply states and transactions that
 //! lead to it.
 
 use std::collections::{BTreeMap, HashSet};
@@ -20,9 +20,9 @@ use super::evidence::{Age, Evidence, Goal, Logs, age};
 use super::rebuild::{self, Proved};
 use super::{Options, Source, Workspace, cells, forks, uncatalogued};
 
-/// Time for reading a catalogue.
+/// The timeout for reading a catalogue.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
-/// Databases that are named to tell a cluster from others.
+/// An error lists at most this many database names, to help the operator identify a cluster.
 const NAMES_MAX: usize = 5;
 
 /// The sources of one cluster.
@@ -42,22 +42,22 @@ pub(crate) struct Remains<'s> {
 /// The result of the search for a state.
 #[derive(Debug)]
 pub(crate) struct Found<'s> {
-    /// The newest state that was proved: the empty database, if no other was.
+    /// The newest state that was rebuilt and verified, or the empty database if there is none.
     pub(crate) proved: Proved,
     pub(super) goal: Goal,
-    /// How far the state should go.
+    /// The position that the recovered state should reach.
     pub(super) wanted: Age,
     /// Whether the sources leave no doubt that `wanted` is the state of the goal.
     pub(super) is_certain: bool,
     pub(super) evidence: Evidence<'s>,
-    /// For the catalogue, these are the databases that it records as recently created, edited or deleted.
+    /// Only set for the catalogue: the databases that it records as recently created, edited or deleted.
     pub(super) changed: HashSet<LocalId>,
-    /// For the catalogue, these are its records of deleted databases and of the copies that moves have left.
+    /// Only set for the catalogue: its records of deleted databases, and of the copies that moves left behind.
     pub(super) deletions: Vec<Deletion>,
 }
 
 impl<'s> Remains<'s> {
-    /// Reads the catalogue of each source, and takes the sources of the one cluster that is meant.
+    /// Reads the catalogue of each source, and selects the sources of the cluster to recover.
     pub(crate) fn begin(
         sources: &'s mut [Source],
         options: &Options,
@@ -136,7 +136,7 @@ impl<'s> Remains<'s> {
     fn of(sources: Vec<&'s Source>, workspace: &'s Workspace) -> anyhow::Result<Self> {
         let mut cells: BTreeMap<_, Vec<&Source>> = BTreeMap::new();
         for (number, source) in sources.iter().enumerate() {
-            // A voter that does not say which cluster it is of shares its log with no other voter.
+            // Without a catalogue a voter's cluster is unknown, so its log is not merged with any other.
             let apart = source.catalogue.is_none().then_some(number);
             if source.log.is_some() {
                 cells.entry((source.epoch, apart)).or_default().push(source);
@@ -166,12 +166,12 @@ impl<'s> Remains<'s> {
         })
     }
 
-    /// Whether a source is of a cell that a restore has replaced.
+    /// Whether a source is from an earlier epoch, that is, from a cell that a recovery has replaced.
     pub(super) fn is_earlier(&self, source: &Source) -> bool {
         source.epoch.is_some() && source.epoch < self.epoch
     }
 
-    /// Finds the catalogue and reads it. `None`: no state of it was proved.
+    /// Rebuilds the catalogue and reads it. The catalogue is `None` if no state of it could be verified.
     pub(crate) fn catalogue(&self, goal: Goal) -> anyhow::Result<(Found<'_>, Option<Catalogue>)> {
         let directory = self.workspace.new_path();
         directory
@@ -196,7 +196,7 @@ impl<'s> Remains<'s> {
     ) -> anyhow::Result<Found<'_>> {
         let mut found = self.find(database, goal, file)?;
         if goal == Goal::Newest && found.proved.position.seq == Seq::ZERO {
-            // A branch of it shows that it had content.
+            // The database looks empty, but the origin of one of its branches may show that it had content.
             let origins = catalogue.into_iter().flat_map(Catalogue::origins);
             let own = origins.filter(|(_, origin)| origin.database == database);
             let own = own.map(|(_, origin)| origin.position);
@@ -218,12 +218,12 @@ impl<'s> Remains<'s> {
             found.proved =
                 rebuild::prove(&found.evidence, first, found.wanted, file, self.workspace)?;
         }
-        // It goes with the workspace at the latest.
+        // Ignore the error: the file is removed with the workspace anyway.
         let _ = draft.remove_file();
         Ok(found)
     }
 
-    /// Fetches the histories of one backup after the other, the newest first, until the state is proved.
+    /// Rebuilds the state for `goal`. Downloads the history from one backup after another, newest first, until that succeeds.
     fn find(
         &self,
         database: LocalId,
@@ -273,7 +273,7 @@ impl<'s> Remains<'s> {
             }
         }
         self.note_short_histories(&evidence);
-        // Earlier versions left a database that was empty at a restore in its first epoch. Both cells used the same positions.
+        // Older releases left a database in epoch 1 if it was empty at a recovery, so the old and new cells' positions can collide.
         let mentions = evidence.mentions().into_iter();
         let newest = mentions.filter(|it| it.source.epoch == self.epoch);
         let newest = newest.map(|it| it.age.0).max();
@@ -287,7 +287,7 @@ impl<'s> Remains<'s> {
     }
 }
 
-/// The sources of the one cluster that is meant, and those whose cluster is not known.
+/// Returns the sources of the cluster to recover, and those whose cluster is unknown.
 fn choose<'s>(sources: &'s [Source], options: &Options) -> anyhow::Result<Vec<&'s Source>> {
     let mut clusters: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for source in sources {
@@ -327,7 +327,7 @@ pub(super) fn install(directory: &DiskPath, database: LocalId, at: Position) -> 
     Ok(())
 }
 
-/// Also fills the fields of `found` that only a catalogue has.
+/// Installs and reads the rebuilt catalogue. Also fills the catalogue-only fields of `found`.
 fn read_catalogue(directory: &DiskPath, found: &mut Found<'_>) -> anyhow::Result<Catalogue> {
     install(directory, LocalId::CATALOGUE, found.proved.position)?;
     let options = tidemark_engine::Options::default();
@@ -342,7 +342,7 @@ fn read_catalogue(directory: &DiskPath, found: &mut Found<'_>) -> anyhow::Result
             let deletions = DeletionReader::read(None, |statement, sink| {
                 opened.database.read(&[statement], &control, sink).map(drop)
             });
-            // They only give names to the report, so they must not stop a recovery.
+            // The deletion records only supply names for the report, so an error in them must not stop a recovery.
             let deletions = deletions.ok().and_then(|it| it.finish().ok());
             found.deletions = deletions.unwrap_or_default();
             Ok(catalogue)

@@ -1,9 +1,9 @@
-//! Judges a database that a source has and the chosen catalogue does not list. The first row that fits decides:
+//! Classifies a database that a source has and the chosen catalogue does not list. The first matching row decides:
 //!
 //! | found | verdict |
 //! |---|---|
-//! | the catalogue has on record that it changed or restored the database | deleted |
-//! | it has no content, or had none at the wanted time | no loss |
+//! | the catalogue records that it changed or restored the database | deleted |
+//! | it has no content, or had none at the requested time | no loss |
 //! | the catalogue of a source lists it | deleted if the chosen catalogue builds on that one, else missing |
 //! | a history marks it as deleted | deleted |
 //! | it was first written to after the last write to the catalogue | missing |
@@ -26,15 +26,15 @@ use super::{Found, Remains, Source};
 /// A database with writes that the new cell would lack.
 #[derive(Debug)]
 pub(super) struct Unlisted {
-    /// Its name if a source knows it, or else its UUID.
+    /// The database's name if a source has it, or else its UUID.
     pub(super) name: String,
     pub(super) text: String,
-    /// Whether only cells that a restore has replaced have it.
+    /// Whether the database exists only in cells that an earlier recovery replaced.
     pub(super) is_of_earlier_cell: bool,
 }
 
 impl Remains<'_> {
-    /// `listing` is the search that found `catalogue`. `None`: leaving the database out loses nothing.
+    /// Checks a database that `catalogue` does not list. `None`: omitting it loses nothing. `listing` is the catalogue's search.
     pub(super) fn unlisted(
         &self,
         database: LocalId,
@@ -94,7 +94,7 @@ impl Remains<'_> {
                 newest.name,
                 text(newest.age)
             ),
-            // A recovered cell has the history of databases that it does not list.
+            // Check the catalogues too, because a recovered cell also inherits the histories of databases that it does not list.
             is_of_earlier_cell: holders.iter().all(|it| is_earlier(it.source))
                 || !listed.is_empty() && listed.iter().all(|(it, ..)| is_earlier(it)),
         }))
@@ -127,7 +127,7 @@ pub(super) fn changed(
     Ok(uuids.0)
 }
 
-/// Keeps the UUIDs of an answer.
+/// Collects the UUIDs in a query result.
 #[derive(Default)]
 struct Uuids(HashSet<LocalId>);
 

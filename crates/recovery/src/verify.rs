@@ -1,18 +1,19 @@
 //! `tidemark verify --data DIR` checks the files of a stopped node.
 //!
 //! 1. The command locks the directory, so no node writes to it meanwhile.
-//! 2. For a voter, it reads the log record by record, `applied`, `chain` and each table of requests. For a replica, it reads
-//!    `term`.
+//! 2. For a voter, it reads the log record by record, the files `applied` and `chain`, and each request table. For a replica, it
+//!    reads `term`.
 //! 3. For every database, it reads the journal, the frames of the WAL and all pages. The checksum must match a position in the
 //!    journal, and on a voter that position must not be before the one in `chain`. SQLite then checks its own structures.
 //!
-//! A finding names the file, the offset, what was found and what was expected. What a kill leaves is reported, but is no damage.
-//! The only files written are temporary copies: of the catalogue, and of a WAL that is not empty, for SQLite's check.
+//! A finding names the file, the offset, what was found and what was expected. Writes that a crash left unfinished are reported, but
+//! do not count as damage. The only files written are temporary copies: of the catalogue, and of a WAL that is not empty, for
+//! SQLite's check.
 //!
 //! A repair discards nothing. A replica's damaged copy is set aside, since the primary has all of it. A voter's damaged copy is
-//! marked, so that the node fetches it before it answers from it. That requires another voter to confirm now that its copy is
-//! sound and no older. The damaged files stay until they are replaced. A voter's log is never repaired, because a voter that lost
-//! a part of it has forgotten its promises. Such a voter must be replaced (`--join --replace`).
+//! marked, so that the node fetches it before it answers from it. That requires another voter to confirm now that its copy is intact
+//! and no older. The damaged files stay until they are replaced. A voter's log is never repaired, because a voter that lost a part of
+//! it may have lost votes or entries that it acknowledged. Such a voter must be replaced (`--join --replace`).
 
 mod local_ids;
 
@@ -34,9 +35,9 @@ use crate::Output;
 
 /// Name of the catalogue.
 pub const CATALOGUE: &str = "catalogue";
-/// A node writes these files anew. Without the first, a voter is only less sure where its log ends. A replica fetches the others.
+/// The files that a node recreates. Without `log.synced`, a voter is only less sure where its log ends. A replica fetches the others.
 const REWRITTEN: [&str; 3] = ["log.synced", "settings", "listing"];
-/// Time that another voter has for reading all pages of one database.
+/// The timeout for another voter to verify all pages of one database.
 const PEER_WAIT: Duration = Duration::from_secs(120);
 /// How long another voter may take to report its status.
 const STATUS_WAIT: Duration = Duration::from_secs(5);
@@ -53,7 +54,7 @@ pub struct Options<'a> {
 /// Prepares a client for the node at a URL.
 pub type Connect<'a> = &'a (dyn Fn(&str) -> ClientBuilder + Sync);
 
-/// A file could not be read, so it is not known to be sound.
+/// A file could not be read, so it could not be verified.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Unread(String);
@@ -67,11 +68,11 @@ pub struct Inspected {
     /// The findings in the files that only a replica has.
     findings: Vec<Finding>,
     pub databases: BTreeMap<LocalId, Inspection>,
-    /// What the folders are whose names no client knows.
+    /// A line of explanation for each database folder that is not named by a UUID that clients see.
     pub local_ids: Vec<String>,
 }
 
-/// Returns a data directory on the disk that can read it. A missing or wrong key is no damage, and fails as [`Unread`].
+/// Returns the directory's path on a disk that decrypts it if needed. A missing or wrong key fails as [`Unread`], not as damage.
 pub fn unlock(directory: &DiskPath, key_file: Option<&Path>) -> anyhow::Result<DiskPath> {
     let keys = key_file.map(read_key_file).transpose();
     let unlocked = keys.and_then(|keys| unlock_folder(directory, keys.as_ref(), "--data-key-file"));
@@ -120,7 +121,7 @@ impl Inspected {
         of_voter.chain(&self.findings).chain(of_databases)
     }
 
-    /// Databases with a finding that is worse than a kill.
+    /// The databases with real damage, not just writes that a crash left unfinished.
     fn damaged(&self) -> impl Iterator<Item = (LocalId, &Inspection)> {
         let all = self.databases.iter().map(|(id, seen)| (*id, seen));
         all.filter(|(_, seen)| {
@@ -159,7 +160,7 @@ fn inspect(directory: &DiskPath, identity: Identity, depth: Depth) -> anyhow::Re
             .iter()
             .all(|it| it.severity == Severity::Unfinished)
     });
-    // The verdict does not depend on these lines, and a new node has no catalogue yet.
+    // Ignore errors: the explanations do not affect the result, and a new node has no catalogue yet.
     let local_ids = sound.and_then(|_| local_ids::explain(&root).ok());
     Ok(Inspected {
         local_ids: local_ids.unwrap_or_default(),
@@ -284,7 +285,7 @@ fn later(one: Option<Position>, other: Option<Position>) -> Option<Position> {
     }
 }
 
-/// Another voter that has a sound copy, no older than `least`: its base URL.
+/// Returns the base URL of another voter that has an intact copy no older than `least`.
 async fn holder(
     voter: &VoterFiles,
     id: LocalId,
@@ -311,7 +312,7 @@ async fn holder(
     )
 }
 
-/// An error if the voter at `url` has no sound copy that is as new as `least`.
+/// Fails unless the voter at `url` has an intact copy no older than `least`.
 async fn has(
     node: NodeId,
     url: &str,
@@ -335,7 +336,7 @@ async fn has(
     covers(found.position, least)
 }
 
-/// Returns the name by which nodes are asked for a database. That is its UUID, since a user's database may be called `catalogue`.
+/// Returns the name for a database in requests to nodes. That is its UUID, since a user's database may be called `catalogue`.
 pub fn name_to_ask(id: DatabaseId) -> String {
     match id {
         DatabaseId::CATALOGUE => CATALOGUE.to_owned(),
@@ -355,8 +356,8 @@ fn is_voter(status: &NodeStatus, node: NodeId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails unless a copy at `position` has everything that the local one had. The same age with another checksum means another
-/// history.
+/// Fails unless a copy at `position` has everything that the local one had. The same epoch and sequence number with another checksum
+/// means that they diverged.
 fn covers(position: Position, least: Option<Position>) -> anyhow::Result<()> {
     let (is_covered, here) = match least {
         Some(least) => (

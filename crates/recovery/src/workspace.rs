@@ -1,4 +1,4 @@
-//! The scratch folder of a recovery, and its remarks on the sources.
+//! The scratch folder of a recovery, and its notes to the operator.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;

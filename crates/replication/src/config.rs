@@ -36,7 +36,7 @@ impl Default for DatabaseConfig {
 }
 
 impl DatabaseConfig {
-    /// Returns the rule for a node that looks for idle databases at this interval.
+    /// Returns the rule for closing idle databases, on a node that scans for them every `look_every`.
     pub fn idle_rule(&self, look_every: Duration) -> IdleRule {
         let looks = self.idle_wait.as_millis() / look_every.as_millis().max(1);
         IdleRule {

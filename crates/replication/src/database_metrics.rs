@@ -1,4 +1,4 @@
-//! A metric with the label `database`, of which a node has a bounded number.
+//! Metrics with the label `database`. A node keeps them for a limited number of databases.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use tidemark_protocol::LocalId;
 /// The most databases that have a metric of their own.
 pub const METERED_DATABASES_MAX: usize = 64;
 
-/// One metric for each of the first databases that ask for it.
+/// A metric family with one series per database, for the first `METERED_DATABASES_MAX` databases that claim one.
 #[derive(Debug, Default)]
 pub struct DatabaseMetrics<M: Default> {
     pub family: Family<[(&'static str, String); 1], M>,
-    /// The number of claims of each database. A copy may still be closing when the next one begins.
+    /// The reference count of each database's metric. A copy may still be closing when its successor opens.
     claims: Mutex<HashMap<LocalId, u32>>,
 }
 
-/// A database's own metric. It is removed with its last claim.
+/// A handle to one database's metric. The metric is removed when its last handle is dropped.
 #[derive(Debug)]
 pub struct MetricClaim<M: Default> {
     pub metric: M,
@@ -27,7 +27,7 @@ pub struct MetricClaim<M: Default> {
 }
 
 impl<M: Default + Clone> DatabaseMetrics<M> {
-    /// Returns `None` if there is no room for this database.
+    /// Returns a handle to the database's metric, or `None` if too many other databases have one.
     pub fn claim(self: &Arc<Self>, database: LocalId) -> Option<MetricClaim<M>> {
         let mut claims = self.claims.lock();
         if !claims.contains_key(&database) && claims.len() >= METERED_DATABASES_MAX {

@@ -1,18 +1,18 @@
 //! Which pages an embedded replica of libSQL's clients lacks.
 //!
-//! The leader keeps no state per client. A client names its place, a generation and a frame in it
-//! ([`tidemark_protocol::embedded`]). The reply is always one transaction that leads to the newest state, with each page once. So
-//! a client never sees half a transaction, and the leader keeps only page numbers.
+//! The leader keeps no state per client. A client sends its position: a generation and a frame number in it
+//! ([`tidemark_protocol::embedded`]). The reply is always one transaction that leads to the newest state, with each page once. So a
+//! client never sees half a transaction, and the leader keeps only page numbers.
 //!
 //! | generation | who asks for it | reply |
 //! |---|---|---|
-//! | `full` | a client from before it, for which the missing pages are no longer known | all pages |
+//! | `full` | a client from an earlier generation, for which the missing pages are no longer known | all pages |
 //! | the one before the newest | a client from `full` or later, perhaps from another leader's log | the pages written since `full` began |
 //! | the newest | a client at frame n of the [`PageLog`] | the pages from there on |
 //! | any other | | nothing: the client goes on to the next generation |
 //!
-//! The log is in memory. A leader that has none, or one that is too long, begins two new generations. Clients then get the second
-//! row.
+//! The log is in memory. A leader that has none, or one that is too long, begins two new generations. Clients then get the reply in
+//! the table's second row.
 //!
 //! A client identifies its copy only by the number of its generation. So each database name has its own range of numbers, which
 //! begins at random ([`first_generation`]), and a recovered cell begins new ranges. A copy with a number outside the range is
@@ -20,7 +20,7 @@
 //!
 //! Traps:
 //! - A client counts frames. In the newest generation it must reach the end of the log, so it gets as many frames as the log has
-//!   after its place. The surplus frames repeat the first page, which SQLite's WAL overwrites in place within one transaction.
+//!   after its position. The surplus frames repeat the first page, which SQLite's WAL overwrites in place within one transaction.
 //! - A page that was written and then got its old content back counts as written, because a client may have pulled in between.
 
 use std::collections::{BTreeSet, HashMap};
@@ -35,11 +35,11 @@ use tidemark_protocol::{LocalId, PageNo, Position, Term};
 /// A generation ends when it has more frames than this and more than the database has pages. SQLite would checkpoint at about this
 /// size, but clients checkpoint only between generations. Also, a new client is sent the whole log after its file.
 const FRAMES_MAX: usize = 1024;
-/// The generations of a name begin in this range. It lies above the numbers of versions that counted from 1, and far below 2^32.
+/// The range of a database name's first generation: above those of releases that counted from 1, and far below 2^32.
 const FIRST: Range<u32> = 1 << 24..1 << 30;
-/// How many numbers a recovered cell leaves out. The lost cell may have used some of them after the backup was made.
+/// How many generation numbers a recovered cell skips. The lost cell may have used some after the backup was made.
 const LEFT_OUT: Range<u32> = 1 << 22..1 << 26;
-/// A new range has room for at least this many numbers.
+/// A new range of generations has at least this many numbers left below `u32::MAX`.
 const ROOM_MIN: u32 = 1 << 28;
 
 /// The page logs of all databases.
@@ -74,7 +74,7 @@ pub fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
     later.unwrap_or_else(|| within(FIRST))
 }
 
-/// What a client gets for its request.
+/// The reply to an embedded replica's sync request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
     /// The client gets no pages, only the number of the newest generation.
@@ -87,7 +87,7 @@ pub enum Reply {
     },
 }
 
-/// A client names a place that this cell never gave out.
+/// A client requested a generation or frame that this cell never issued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "this replica is a copy of another database, or of this one from before its cluster was restored: delete the replica's \
@@ -106,14 +106,14 @@ pub struct UnknownPlace {
 pub struct PageLog {
     /// The term in which the generations were recorded. Another leader begins its own.
     pub term: Term,
-    /// The first number in the range of the database's name.
+    /// The first generation number in the range assigned to the database's name.
     pub first: u32,
     pub generations: Generations,
-    /// The state to which the lists lead.
+    /// The position up to which `written` and `since` are complete.
     pub at: Position,
-    /// Frame n of the newest generation is of the page at n - 1.
+    /// The page number of each frame in the newest generation. Frame n is at index n - 1.
     written: Vec<PageNo>,
-    /// Pages written since `full` began.
+    /// The pages written since generation `generations.full` began.
     pub since: BTreeSet<PageNo>,
 }
 
@@ -160,7 +160,7 @@ impl PageLog {
         self.at = at;
     }
 
-    /// Whether two new generations should begin, at a state with so many pages.
+    /// Whether the log is long enough to begin two new generations, in a database of `pages` pages.
     pub fn is_long(&self, pages: u32) -> bool {
         self.written.len() > FRAMES_MAX.max(pages as usize)
     }

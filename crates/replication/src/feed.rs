@@ -1,11 +1,12 @@
 //! The newest committed transactions in memory, and the subscribers that wait for more.
 //!
-//! One bound in bytes covers all databases. The oldest transactions go first, whatever their database. If a subscriber's position
-//! is no longer here, it needs an image instead, which is also the shorter way for a copy that is far behind. A transaction above
-//! [`TRANSACTION_SENT_BYTES_MAX`] is never kept, so every subscriber passes it by an image.
+//! One bound in bytes covers all databases. The oldest transactions are evicted first, whatever their database. If a subscriber's
+//! position has been evicted, it needs a database image instead, which is also faster for a copy that is far behind. A transaction
+//! above [`TRANSACTION_SENT_BYTES_MAX`] is never kept, so every subscriber gets an image instead.
 //!
-//! While an image is sent, a [`Hold`] spares that database's transactions, so that other databases cannot push out what follows the
-//! image. Spared transactions have a second bound of the same size. Beyond it, the database that has most loses its oldest.
+//! While an image is sent, a [`Hold`] spares that database's transactions from eviction, so that other databases cannot evict what
+//! follows the image. Spared transactions have a second bound of the same size. Beyond it, the database that has most loses its
+//! oldest.
 
 mod subscriber;
 
@@ -23,7 +24,7 @@ use crate::stream::{Lineage, TRANSACTION_SENT_BYTES_MAX};
 
 pub(crate) use self::subscriber::Subscriber;
 
-/// What follows a position.
+/// The result of looking up the transactions after a position.
 #[derive(Debug, PartialEq, Eq)]
 pub enum After {
     /// These transactions follow, in this order. There may be more.
@@ -45,7 +46,7 @@ pub struct Feed {
 #[derive(Debug)]
 struct Recent {
     databases: HashMap<LocalId, Tail>,
-    /// The database of each transaction that is not spared, oldest first.
+    /// The eviction queue: the database of each transaction, oldest first. Excludes those spared by a `Hold`.
     order: VecDeque<LocalId>,
     bytes: Reservation,
     held: BTreeMap<LocalId, Held>,
@@ -53,7 +54,7 @@ struct Recent {
     commits: u64,
 }
 
-/// The holds of one database, and the spared transactions, which are the first of its tail.
+/// Counts a database's `Hold` guards, and the transactions spared from eviction, which are the oldest of its `Tail`.
 #[derive(Debug, Default)]
 struct Held {
     holds: usize,
@@ -61,7 +62,7 @@ struct Held {
     bytes: usize,
 }
 
-/// Spares the transactions of a database until it is dropped.
+/// A guard that spares a database's transactions from eviction until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Hold(Arc<Feed>, LocalId);
 
@@ -95,7 +96,7 @@ impl Tail {
 }
 
 impl Feed {
-    /// Creates a feed that holds as many bytes of transactions as `memory` has.
+    /// Creates a feed whose size limit in bytes is the size of the pool `memory`.
     pub fn new(memory: Pool) -> Self {
         Self {
             bytes_max: memory.size(),
@@ -124,7 +125,7 @@ impl Feed {
         }
     }
 
-    /// Records a state that no transaction leads to, and wakes the subscribers. They need an image.
+    /// Records a position that was reached without a transaction, and wakes the subscribers, which now need an image.
     pub fn skip_to(&self, database: LocalId, newest: Position) {
         self.begin(database, newest);
         for subscriber in self.subscribers() {
@@ -145,13 +146,13 @@ impl Feed {
         let header = *transaction.header();
         let bytes = transaction.encoded().len();
         if bytes > self.bytes_max.min(TRANSACTION_SENT_BYTES_MAX) {
-            // It must not evict what subscribers of other databases are about to be sent.
+            // Do not buffer so large a transaction: it would evict those that other databases' subscribers still need.
             return self.begin(header.database, header.next);
         }
         let mut recent = self.recent.lock();
         let known = recent.databases.get(&header.database);
         if known.is_some_and(|tail| tail.newest != header.base) {
-            // After a restart the log is replayed from before the files' position. The tail begins there.
+            // After a restart the Raft log is replayed from before the files' position. Restart the tail at this transaction.
             recent.forget(header.database);
         }
         let counted = recent.databases.get(&header.database);
@@ -173,7 +174,7 @@ impl Feed {
         Hold(Arc::clone(self), database)
     }
 
-    /// Returns what follows `position`: at least one transaction, and otherwise at most `bytes_max`.
+    /// Returns the transactions after `position`, up to `bytes_max` bytes. The first one may exceed that limit.
     pub fn after(&self, database: LocalId, position: Position, bytes_max: usize) -> After {
         let recent = self.recent.lock();
         let Some(tail) = recent.databases.get(&database) else {
@@ -200,7 +201,7 @@ impl Feed {
         After::Transactions(transactions.cloned().collect())
     }
 
-    /// Whether a database went through a state, as far as the transactions in memory tell.
+    /// Whether a database went through `state`, judging only by the transactions in memory.
     pub fn lineage(&self, database: LocalId, state: Position) -> Lineage {
         let recent = self.recent.lock();
         let Some(tail) = recent.databases.get(&database) else {
@@ -234,7 +235,7 @@ impl Feed {
         self.recent.lock().commits
     }
 
-    /// Forgets a deleted database.
+    /// Removes a deleted database from the feed.
     pub fn forget(&self, database: LocalId) {
         self.recent.lock().forget(database);
     }
@@ -259,7 +260,7 @@ impl Feed {
         subscriber
     }
 
-    /// Tells the subscribers of a database that it was deleted.
+    /// Notifies the subscribers of a database that it was deleted.
     pub fn announce_deletion(&self, database: LocalId) {
         self.withhold(database, Withheld::Dropped);
     }
@@ -272,14 +273,14 @@ impl Feed {
         }
     }
 
-    /// Ends all subscriptions to a database. Each subscriber hears of it before the answer to any probe that is confirmed later.
+    /// Ends all subscriptions to a database. Subscribers are notified before the reply to any freshness probe confirmed later.
     pub fn withhold(&self, database: LocalId, why: Withheld) {
         for subscriber in self.subscribers() {
             subscriber.withhold(database, why);
         }
     }
 
-    /// Returns the connected replicas whose version knows only one cell.
+    /// Returns the connected replicas whose version supports only one cell.
     pub fn replicas_without_cells(&self) -> Vec<ReplicaStatus> {
         let now = Instant::now();
         let all = self.subscribers();
@@ -341,7 +342,7 @@ impl Recent {
         }
     }
 
-    /// Drops the oldest spared transaction of a database. Returns false if it has none.
+    /// Evicts the oldest transaction that a `Hold` has spared. Returns false if the database has none.
     fn drop_spared(&mut self, database: LocalId) -> bool {
         let Some(held) = self.held.get_mut(&database).filter(|held| held.spared > 0) else {
             return false;
@@ -428,7 +429,7 @@ pub(crate) mod tests {
         );
         assert_eq!(feed.after(b, at(0), 1 << 20), After::Gap);
 
-        // Two more of another database push out the two oldest.
+        // Transactions of another database evict the oldest one.
         feed.push(transaction(b, 0, 1));
         feed.push(transaction(b, 1, 1));
         assert_eq!(feed.after(a, at(0), 1 << 20), After::Gap);

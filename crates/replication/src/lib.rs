@@ -9,9 +9,9 @@
 //! | [`stream`] | defines the messages on that WebSocket |
 //! | [`read`] | answers a read by bookmark from a copy |
 //! | [`scrub`] | rereads all copies of a node, to find damage |
-//! | [`embedded`] | knows which pages an embedded replica of libSQL's clients lacks |
+//! | [`embedded`] | tracks which pages an embedded replica of libSQL's clients lacks |
 //!
-//! This crate knows neither consensus nor history. It reaches both through [`Source`].
+//! This crate depends on neither consensus nor history. It reaches both through [`Source`].
 
 mod config;
 pub mod database_metrics;

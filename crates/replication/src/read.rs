@@ -1,4 +1,4 @@
-//! A read by bookmark: a node answers from its own copy, and never with less than the session has seen.
+//! A read by bookmark: a node answers from its own copy, and never from an older state than the session has seen.
 //!
 //! A follower and a replica both call [`by_bookmark`]. Where they differ, it calls their [`LocalCopy`].
 //!
@@ -62,9 +62,9 @@ pub struct Target {
 #[derive(Debug)]
 pub struct Ready<T> {
     pub open: Arc<T>,
-    /// When the statements must have ended.
+    /// The deadline for the statements.
     pub expires: Instant,
-    /// What the answer reports about the wait and about its freshness.
+    /// The wait time and freshness to report in the response.
     pub delivered: Delivered,
 }
 
@@ -75,7 +75,7 @@ pub trait LocalCopy {
 
     fn id(&self) -> LocalId;
 
-    /// Decides on a request whose bookmark does not verify.
+    /// Decides whether to forward or fail a request whose bookmark does not verify.
     fn bad_bookmark(request: &Execute, bookmark: Bookmark, error: BookmarkError) -> Declined;
 
     /// Whether the node expects that a forwarded request would reach a leader.
@@ -84,7 +84,7 @@ pub trait LocalCopy {
     /// Whether the copy is at the position before the first write.
     fn is_empty(&self) -> bool;
 
-    /// Returns the first state of a branch, if the copy lacks it.
+    /// Returns the initial position of a branch, if the local copy has not reached it yet.
     fn lacks_first_state(&self, catalogue: &Catalogue) -> Option<Position>;
 
     /// Waits until the copy has reached the target, and applies the request's [`OnMiss`] if it does not.
@@ -94,10 +94,10 @@ pub trait LocalCopy {
         target: Target,
     ) -> impl Future<Output = Result<Ready<Self::Open>, Declined>> + Send;
 
-    /// Decides on a request whose statements failed. `error` is `None` if the SQL thread gave no result.
+    /// Decides whether to forward or fail a request after a read error. `error` is `None` if the SQL thread gave no result.
     fn failed(&self, request: &Execute, error: Option<ReadError>) -> Declined;
 
-    /// Decides whether the state that was `read` may be the answer.
+    /// Checks that `read`, the position that the statements saw, satisfies the request.
     fn check(
         &self,
         request: &Execute,
@@ -105,7 +105,7 @@ pub trait LocalCopy {
     ) -> impl Future<Output = Result<(), Declined>> + Send;
 }
 
-/// Returns why only the leader may answer a request. This is step 1, which the caller runs before it looks for its copy.
+/// Returns why only the leader may answer a request, if so. Call it before looking up the local copy (step 1 above).
 #[inline]
 pub fn needs_leader(request: &Execute) -> Option<Why> {
     let by_contract = matches!(
@@ -123,7 +123,7 @@ pub fn needs_leader(request: &Execute) -> Option<Why> {
     (request.rules == Rules::Script).then_some(Why::Write)
 }
 
-/// Answers a read from `copy`, by steps 2 to 7.
+/// Answers a read from `copy`: steps 2 to 7 of the module documentation.
 pub async fn by_bookmark<C: LocalCopy>(
     copy: &mut C,
     catalogue: &Catalogue,
@@ -147,7 +147,7 @@ pub async fn by_bookmark<C: LocalCopy>(
     ))
 }
 
-/// Runs steps 2 and 3.
+/// Verifies the bookmark, handles a copy that is still empty, and returns the position to wait for.
 fn target<C: LocalCopy>(
     copy: &C,
     catalogue: &Catalogue,
@@ -175,7 +175,7 @@ fn target<C: LocalCopy>(
 
 /// Returns whether the leader must look up `wanted` in its history. Fails if the catalogue shows that a recovery lost that state.
 ///
-/// A read that accepts a stale state does without the lookup while there is no leader.
+/// A read that accepts a stale state skips the lookup while there is no leader.
 pub fn needs_history(
     copy: &impl LocalCopy,
     catalogue: &Catalogue,
@@ -189,10 +189,10 @@ pub fn needs_history(
 /// How the position of a copy compares with the one that a session has seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Comparison {
-    /// The copy is at that position or a later one.
+    /// The copy is at the session's position or a later one.
     Reached,
     Behind,
-    /// The copy has other content under the same numbers: the two positions differ only in their checksums.
+    /// The two positions have the same epoch and sequence number, but different checksums.
     Diverged,
 }
 
@@ -208,7 +208,7 @@ pub fn compare(copy: Position, seen: Position) -> Comparison {
     }
 }
 
-/// Returns the span around a wait. The caller records in its field `met` whether the wait succeeded.
+/// Returns the tracing span of a wait for a position. The caller records in its field `met` whether the wait succeeded.
 pub fn wait_span(database: LocalId, request: &Execute, wanted: Option<Position>) -> Span {
     debug_span!(
         target: TARGET,

@@ -8,8 +8,8 @@
 //!   with its known hash, and a mismatch starts the node's usual repair.
 //! - A small copy that sleeps is read from its files, and woken only if their checksum differs. A large one is woken.
 //!
-//! A start reads no pages, so every copy is due soon after it. During a long round, the file `scrub` names the copy and the page,
-//! and the next start continues there. It is not synced: without it, a round begins with the first copy.
+//! Startup verifies no pages, so every copy is due soon afterwards. During a long round, the file `scrub` names the copy and the
+//! page, and the next start continues there. The file is not synced: without it, a round begins with the first copy.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -33,24 +33,24 @@ const SLICE_PAGES: u32 = 256;
 const COPIES_PER_SECOND_MAX: u32 = 50;
 /// The longest pause before a round.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// How often a round saves its place.
+/// How often a scrub round saves its progress.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 const PLACE_FILE: &str = "scrub";
 
-/// The copies of a node.
+/// The scrub's access to a node's copies of databases.
 pub trait ScrubbedCopies: Send + Sync {
     /// Keeps a copy's files open.
     type Open: Deref<Target: Borrow<Database>> + Send + 'static;
 
     fn list(&self) -> Vec<LocalId>;
 
-    /// The directory and position of a copy that sleeps.
+    /// Returns the directory and position of a copy, if it is asleep (closed because idle).
     fn asleep(&self, database: LocalId) -> Option<(DiskPath, Position)>;
 
-    /// Returns a copy unless it cannot be read now. It wakes one that sleeps, but does not keep an open one awake.
+    /// Opens a copy, or returns `None` if it cannot be read now. Does not reset the idle time of an open copy.
     fn open(&self, database: LocalId) -> impl Future<Output = Option<Self::Open>> + Send;
 
-    /// Reports that a copy is damaged or cannot be read, for a node that does not look for that itself.
+    /// Reports that a copy is damaged or unreadable, for a node that does not poll for damage itself.
     fn report_failure(&self, _database: LocalId) {}
 
     /// Reports when the least recently checked copy was checked, or first seen.
@@ -65,7 +65,7 @@ pub struct Scrub {
     pub directory: DiskPath,
     /// How often each copy is read.
     pub every: Duration,
-    /// The most bytes a second.
+    /// The read rate limit, in bytes per second.
     pub rate: u64,
     pub threads: Arc<dyn Threads>,
     /// Counts the copies that were found intact.
@@ -76,7 +76,7 @@ pub struct Scrub {
     pub bytes: Counter,
 }
 
-/// A copy, and how many of its pages were read.
+/// The scrub's progress: the current database, and how many of its pages were read.
 type Place = (LocalId, u32);
 
 struct Task<C> {
@@ -109,7 +109,7 @@ impl Scrub {
 }
 
 impl<C: ScrubbedCopies> Task<C> {
-    /// Forgets the copies that are gone, and adds new ones.
+    /// Updates the schedule: removes the copies that are gone, and adds new ones, due after `due_in`.
     fn list(&mut self, due_in: Duration) {
         let new = (Instant::now(), Instant::now() + due_in);
         let with_times = |id| (id, self.times.get(&id).copied().unwrap_or(new));
@@ -151,7 +151,7 @@ impl<C: ScrubbedCopies> Task<C> {
         if let Some((directory, position)) = asleep.clone() {
             let read = move || check_small(&directory, database, position);
             if let Some(Some((pages, is_intact))) = on_thread(&*self.scrub.threads, read).await {
-                // It may have been woken, written or deleted meanwhile.
+                // A mismatch counts only if the copy was not opened, written or deleted meanwhile.
                 differs = !is_intact && self.copies.asleep(database) == asleep;
                 self.pace(pages, (database, 0)).await;
                 if is_intact {
@@ -161,7 +161,7 @@ impl<C: ScrubbedCopies> Task<C> {
         }
         loop {
             let Some(open) = self.copies.open(database).await else {
-                // If it differs, opening has found the same.
+                // If the files' checksum differed, the open failed on that damage, so count it.
                 self.scrub.damaged.inc_by(differs.into());
                 return false;
             };
@@ -186,7 +186,7 @@ impl<C: ScrubbedCopies> Task<C> {
         }
     }
 
-    /// Counts pages that were read, and pauses for as long as the rate asks.
+    /// Counts the pages read, saves the progress periodically, and sleeps to keep the rate limit.
     async fn pace(&mut self, pages: u32, (database, done): Place) {
         let bytes = u64::from(pages) * PAGE_SIZE as u64;
         self.scrub.bytes.inc_by(bytes);

@@ -16,9 +16,10 @@ pub trait Source: Debug + Send + Sync {
     /// Watches the term under which this node ships. The value is `None` while it must not ship.
     fn term(&self) -> watch::Receiver<Option<Term>>;
 
-    /// Confirms that `term` still lasts, and that the feed has every transaction that was committed before this call.
+    /// Confirms that `term` is still current, and that the feed has every transaction that was committed before this call.
     ///
-    /// The future has its own deadline. It may be polled late, or never. `is_urgent` says that a child's read waits for it.
+    /// The future has its own deadline. It may be polled late, or never. `is_urgent` means that a read at a child replica waits for
+    /// the result.
     fn confirm(&self, term: Term, is_urgent: bool) -> BoxFuture<'_, bool>;
 
     /// Returns the voters of the cell, each with its base URL.
@@ -33,10 +34,10 @@ pub trait Source: Debug + Send + Sync {
         region: &Region,
     ) -> Result<(), Withheld>;
 
-    /// Resolves when the cell has committed a record of a replica that has connected, to this node or to one of its replicas.
+    /// Registers a replica that has connected to this node or to one of its replicas. Resolves when the cell has committed that.
     async fn record_replica(&self, replica: KnownReplica);
 
-    /// Notes that the replica wants no more of the database.
+    /// Called when the replica unsubscribes from the database.
     fn unfollow(&self, _database: LocalId) {}
 
     /// Opens this node's copy of the database, so that the caller can take a snapshot.
@@ -53,11 +54,11 @@ pub trait Source: Debug + Send + Sync {
     ) -> Option<bool>;
 }
 
-/// Why a source sends nothing of a database.
+/// Why a source refuses or ends a subscription to a database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Withheld {
-    /// The source does not have it, or the replica may not.
+    /// The source does not have the database, or the replica may not hold it.
     Dropped,
-    /// The source is a parent, and must catch up first.
+    /// The source is a parent replica whose own copy must catch up first.
     NotYet,
 }

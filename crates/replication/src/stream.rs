@@ -57,13 +57,13 @@ pub const VOTERS_PER_MESSAGE_MAX: usize = 64;
 pub const VOTER_URL_BYTES_MAX: usize = 1024;
 /// Bytes before the payload.
 pub const ENVELOPE_BYTES: usize = 16;
-/// Where the CRC lies.
+/// The byte range of the CRC in the envelope.
 const CRC_AT: Range<usize> = 12..ENVELOPE_BYTES;
-/// The largest transaction that is sent as one message. A replica passes a larger one by an image, whose pieces need little memory
-/// and let other databases go between them.
+/// The largest transaction that is sent as one message. For a larger one the replica gets a database image, whose messages need
+/// little memory and interleave with those of other databases.
 pub const TRANSACTION_SENT_BYTES_MAX: usize = 64 << 20;
-/// Largest payload: a transaction and its term, packed without getting smaller. zstd adds 3 bytes to each 128 KiB that it
-/// cannot compress.
+/// Largest payload: a transaction and its term, compressed without getting smaller. zstd adds 3 bytes to each 128 KiB that it cannot
+/// compress.
 pub const PAYLOAD_BYTES_MAX: usize = TRANSACTION_SENT_BYTES_MAX + (64 << 10);
 const _: () = assert!(TRANSACTION_SENT_BYTES_MAX <= TRANSACTION_BYTES_MAX);
 /// Most page hashes in one [`ReplicaMessage::Hashes`].
@@ -79,31 +79,31 @@ pub enum ReplicaMessage {
     /// The replica introduces itself. This is the first message of a connection.
     Hello {
         node: NodeId,
-        /// The newest term that it has seen. A source of an older term must refuse it.
+        /// The newest term that the replica has seen. A source of an older term must refuse the connection.
         term: Term,
         region: Region,
     },
     /// The replica asks for the transactions of a database.
     Follow {
         database: LocalId,
-        /// The state of its copy. With `None` it needs an image.
+        /// The position of the replica's copy. `None` requests a database image.
         position: Option<Position>,
     },
-    /// The replica wants no more of this database.
+    /// The replica unsubscribes from this database.
     Unfollow { database: LocalId },
     /// The replica sends the hashes of its pages, in order. A large database takes several messages.
     Hashes {
         database: LocalId,
         /// Page number of the first hash.
         first: PageNo,
-        /// Whether these are the last.
+        /// Whether this is the database's last `Hashes` message.
         last: bool,
-        /// Each is an XXH3-64, keyed by the page number.
+        /// The XXH3-64 of each page, keyed by the page number.
         hashes: Vec<u64>,
     },
     /// The replica reports the states that its readers see.
     Applied {
-        /// There is one for each database that has changed.
+        /// The new position of each database that has changed.
         confirmations: Vec<(LocalId, Position)>,
     },
     /// The replica answers a heartbeat.
@@ -111,7 +111,7 @@ pub enum ReplicaMessage {
     /// The replica sends a freshness probe. The source must send everything that is committed when it gets this, of the databases
     /// that the replica followed before, and then answer with [`SourceMessage::Current`].
     Ask {
-        /// It rises with each probe. A child makes it odd if a read waits for the answer.
+        /// Identifies the probe, and increases with each one. A child replica makes it odd if a read waits for the reply.
         stamp: u64,
     },
     /// A parent lists its children, for the map of the cluster.
@@ -134,7 +134,7 @@ pub enum SourceMessage {
         term: Term,
         transaction: Transaction,
     },
-    /// The source cannot continue the replica's copy, and asks for the hashes of its pages.
+    /// The source cannot catch the replica's copy up with transactions, and requests its page hashes to send an image.
     NeedHashes { database: LocalId },
     /// An image begins.
     ImageBegin {
@@ -154,7 +154,7 @@ pub enum SourceMessage {
     NotYet { database: LocalId },
     /// The source is alive.
     Heartbeat {
-        /// It is the source's own clock, and is opaque to the replica.
+        /// A timestamp of the source's clock, opaque to the replica.
         stamp: u64,
         term: Term,
     },
@@ -171,10 +171,10 @@ pub enum SourceMessage {
     },
     /// The source names the voters of its cell. Any of them may lead next.
     Voters {
-        /// Each has the base URL at which the other voters reach it.
+        /// Each voter's id, and the base URL at which the other voters reach it.
         voters: Vec<(NodeId, String)>,
     },
-    /// This holds another message, compressed. All of one connection form one endless zstd frame, which is flushed after each.
+    /// Another message, compressed. All `Packed` messages of a connection form one endless zstd frame, flushed after each.
     Packed {
         /// The size of the message before compression.
         message_bytes: u32,
@@ -425,7 +425,7 @@ impl SourceMessage {
         seal(to, kind)
     }
 
-    /// Reads a message that must fill `bytes` exactly. Pages, transactions and what is packed share its bytes.
+    /// Decodes a message that must fill `bytes` exactly. Pages, transactions and compressed payloads are not copied.
     pub fn decode(bytes: &Bytes) -> Result<Self, StreamError> {
         let (kind, mut from) = open(bytes)?;
         let message = match kind {
@@ -506,7 +506,7 @@ impl SourceMessage {
     }
 }
 
-/// Whether `bytes` begin as a message does. This tells a proxy's ping from a message whose frame type was damaged.
+/// Whether `bytes` start with the magic number. This distinguishes a proxy's ping from a message with a corrupt frame type.
 pub fn begins_message(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC)
 }
@@ -624,7 +624,7 @@ fn want(from: &Bytes, bytes: usize) -> Result<(), StreamError> {
     Ok(())
 }
 
-/// How many elements of `bytes_each` fill the rest, which they must do exactly.
+/// Returns the number of elements of size `bytes_each` in `from`. Fails on a remainder, or above `max`.
 fn elements(from: &Bytes, bytes_each: usize, max: usize) -> Result<usize, StreamError> {
     let got = from.len() / bytes_each;
     at_most(got, max)?;

@@ -8,11 +8,11 @@
 //! 3. The answer is streamed back unchanged. Between the nodes it may be compressed.
 //! 4. If no node was reached, or the node said that it does not lead, the request certainly did not run
 //!    ([`Forwarded::NotRun`]). The caller may look for the leader again.
-//! 5. If the other node no longer leads, or no leader is expected, the wait ends as soon as that node is silent. A node
-//!    that stops in order takes no new connections, but answers the requests that it has.
+//! 5. If the other node no longer leads, or no leader is expected, the wait ends as soon as that node is silent. A node that shuts
+//!    down gracefully takes no new connections, but answers the requests that it has.
 //!
-//! What a broken connection means depends on whether the request had begun to leave (`withdrawable_body`). A request
-//! that may have run is sent once more, under the same id (`in_doubt`).
+//! What a broken connection means depends on whether the request was already being sent (`withdrawable_body`). A request that may
+//! have run is sent once more, under the same id (`in_doubt`).
 
 mod in_doubt;
 mod streaming;
@@ -75,11 +75,11 @@ const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const CONNECT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Connections kept for the next request.
 const IDLE_CONNECTIONS_MAX: usize = 256;
-/// Shorter than any server keeps an idle connection, so that none is used that is about to be closed.
+/// Idle timeout of pooled connections. Shorter than any server's, so that none is reused just as the server closes it.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// The other node answers by the deadline that it was given. Its answer may need this much longer to arrive.
 const LATENESS_MAX: Duration = Duration::from_secs(2);
-/// Longest silence within an answer.
+/// The longest wait for the next part of a response body.
 const SILENCE_MAX: Duration = DEADLINE_MAX.saturating_add(LATENESS_MAX);
 /// How often to check whether the node that works on a request still leads.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -110,7 +110,7 @@ const HOP_BY_HOP: [HeaderName; 9] = [
 pub enum Effect {
     Reads,
     Writes,
-    /// It has SQL that this node has not examined.
+    /// The request has SQL that this node has not examined.
     MayWrite,
 }
 
@@ -141,7 +141,7 @@ impl<'r> Outgoing<'r> {
 pub struct Upgrades;
 
 impl Upgrades {
-    /// The key only guards against caches. The CRC of the answer shows that a node has made it.
+    /// The WebSocket key can be constant, as it only guards against caches. The CRC shows that a node sent the response.
     const HEADERS: [(HeaderName, &str); 4] = [
         (CONNECTION, "upgrade"),
         (UPGRADE, "websocket"),
@@ -342,7 +342,7 @@ impl Forwarder {
         }
     }
 
-    /// Resolves once `upstream` is silent, and either no longer leads or has no successor in sight.
+    /// Resolves once `upstream` is unresponsive, and either it no longer leads or no election is expected to succeed.
     async fn lost(&self, route: DatabaseRoute<'_>, upstream: &str) {
         loop {
             if let Some(cell) = route.far() {
@@ -384,7 +384,7 @@ impl Forwarder {
         let mut out = end_to_end(came);
         out.remove(HOST);
         out.remove(CONTENT_LENGTH);
-        // This node has admitted the browser's page. The other node would refuse it as a page of another site.
+        // This node has checked the browser's origin. The other node would reject the request as cross-site.
         out.remove(ORIGIN);
         out.remove(SEC_FETCH_SITE);
         let plain = |text: String| HeaderValue::try_from(text).expect("plain ASCII");
@@ -452,8 +452,8 @@ pub fn check_cluster(
     }
 }
 
-/// Whether nothing came back. A refused connection shows that the machine lives. If the process had ended, the
-/// connection that carried the request would have broken.
+/// Whether the error means that the peer is unresponsive. A refused connection shows that its machine is up, and if its process had
+/// exited, the connection that carried the request would have broken.
 fn is_silence(error: &HttpError) -> bool {
     if error.is_connect() {
         let refused = [ErrorKind::ConnectionRefused, ErrorKind::ConnectionReset];
@@ -473,7 +473,7 @@ fn is_not_leader(answer: &Response) -> bool {
         && !answer.headers().contains_key(RETRY_AFTER)
 }
 
-/// Returns the kind of another node's failure, unless the client caused it or it is a passing shortage.
+/// Returns the kind of another node's failure, unless the client caused it or it is transient.
 fn fault(answer: &Response) -> Option<&str> {
     let kind = header::text(answer.headers(), headers::FAILURE)?;
     let faults = FAULTS.map(FailureKind::name);
@@ -509,7 +509,7 @@ fn returned(answer: Answer) -> Result<Response, CrcError> {
     let body = decompression::from_node(&mut head.headers, body);
     let body = crc::check_response(head.status, &mut head.headers, body)?;
     head.headers = end_to_end(&head.headers);
-    // An upgrade has its connection there.
+    // An upgrade response keeps its extensions, which hold the connection.
     if head.status != StatusCode::SWITCHING_PROTOCOLS {
         head.extensions.clear();
     }

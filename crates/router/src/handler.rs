@@ -1,5 +1,5 @@
-//! Routes the requests that have no SQL. A handler passes its work as a closure, which may run more than once: it has done
-//! nothing if it fails for lack of the database or of the lead.
+//! Routes the requests that have no SQL. A handler passes its work as a closure, which may run more than once: it must have no effect
+//! if it fails because the database is missing or this node does not lead.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,8 +75,8 @@ impl DatabaseRoute<'_> {
         self.run(&mut handler, options).await?
     }
 
-    /// Returns the leader's answer to a read without a body, or `None` if this node must answer. It uses half of the time
-    /// that is left, so that the caller can still answer from this node's own knowledge if it fails.
+    /// Returns the leader's answer to a read without a body, or `None` if this node must answer. It uses half of the time that is
+    /// left, so that the caller can still answer from this node's local state if it fails.
     pub async fn forward_read(
         self,
         head: &Parts,
@@ -123,7 +123,7 @@ impl<const NEEDS_LEADER: bool> Handler<'_, NEEDS_LEADER> {
 }
 
 impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
-    /// A failure of the work is final, unless the database or the lead has gone elsewhere.
+    /// A failure of the work is final, unless the database has moved or the leader has changed.
     type Output = Result<Response, Failure>;
 
     const NEEDS_LEADER: bool = NEEDS_LEADER;

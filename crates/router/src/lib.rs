@@ -32,7 +32,7 @@ use self::forwarder::{Forwarder, Outgoing};
 use self::http::options::RequestOptions;
 use self::search::{Cells, Search};
 
-/// The way from this node to the leader of a database.
+/// The route from this node to the leader of a database.
 #[derive(Clone, Copy)]
 #[allow(missing_debug_implementations)] // A node has no `Debug`.
 pub struct DatabaseRoute<'r> {
@@ -40,7 +40,7 @@ pub struct DatabaseRoute<'r> {
     pub forwarder: &'r Forwarder,
     /// The name or UUID in the request. It is `None` if the request concerns the whole cluster.
     pub database: Option<&'r str>,
-    /// The cell to ask. `None` means that of the database, or else this node's own.
+    /// The cell to send the request to. `None` means the database's cell, or else this node's own.
     pub cell: Option<CellId>,
 }
 
@@ -48,7 +48,7 @@ pub struct DatabaseRoute<'r> {
 pub trait Routable: Send {
     type Output: Send;
 
-    /// Only the leader can run such a request.
+    /// Whether only the leader can run this type of request.
     const NEEDS_LEADER: bool = false;
 
     /// The request has a read contract, and its answer says why it was forwarded.
@@ -63,7 +63,7 @@ pub trait Routable: Send {
     /// Builds the request for another node.
     fn outgoing(&self, id: Option<RequestId>, options: &RequestOptions) -> Outgoing<'_>;
 
-    /// Takes the answer of another node.
+    /// Converts another node's response into this request's output.
     fn forwarded(&self, response: Response) -> Self::Output;
 
     /// Whether to generate a request id if the client sent none.
@@ -75,17 +75,17 @@ pub trait Routable: Send {
         None
     }
 
-    /// Whether this result of a retry here can stand for the answer that was lost.
+    /// Whether the result of a local retry can replace the lost response to a try with an unknown outcome.
     fn ends_doubt(_: &Self::Output, _: &RequestOptions) -> bool {
         true
     }
 
-    /// Whether a replica's copy could answer such a request. Those that could make a replica fetch one.
+    /// Whether a replica's local copy could answer this request. Only those requests make a replica fetch a copy.
     fn suits_a_copy(&self, _: &RequestOptions) -> bool {
         false
     }
 
-    /// Whether the home may have the answer to an earlier try, although the database no longer exists.
+    /// Whether the home cell may have the answer to an earlier try, although the database no longer exists.
     fn outlasts_database(&self) -> bool {
         false
     }
@@ -103,15 +103,15 @@ pub enum Attempt<T> {
     InCell(CellId),
 }
 
-/// One more case in which a request starts over in a cluster of one cell.
+/// An additional condition under which a request is retried in a cluster of one cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExtraRetry {
     /// Wait and retry here even if another node forwarded the request. Normally that node looks for the leader.
     EvenIfForwarded,
     /// Wait and start over after every failure to forward. The request must only read.
     AnyForwardingFailure,
-    /// The outcome of forwarding is unknown, and this node has been elected meanwhile. Nothing more can come of the first
-    /// try, and the request runs here under its generated id, by which the node knows what was done.
+    /// Retry locally if the outcome of forwarding is unknown and this node has since been elected. The first try can make no more
+    /// progress, and the retry uses the same generated request id, so it is deduplicated.
     HereIfElected,
 }
 
@@ -164,7 +164,7 @@ impl<'r> DatabaseRoute<'r> {
         &self.forwarder.directory
     }
 
-    /// Returns the cell to ask, unless it is this node's own.
+    /// Returns the route's cell, unless it is this node's own.
     pub fn far(self) -> Option<CellId> {
         self.cell.filter(|cell| *cell != self.directory().own())
     }
@@ -177,7 +177,7 @@ impl<'r> DatabaseRoute<'r> {
         }
     }
 
-    /// Returns how much longer to wait for the election of that leader.
+    /// Returns how much longer to wait for the route's cell to elect a leader.
     fn election_wait(self) -> Duration {
         match self.far() {
             Some(cell) => self.directory().election_wait(cell),

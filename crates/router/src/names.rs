@@ -1,8 +1,8 @@
 //! Checks a token for a database that this node does not hold.
 //!
-//! The owner checks every request itself. This check keeps a token from learning which databases exist, or where: a
-//! request without rights gets the same refusal, from the same node, whether the database exists or not. A token may grant
-//! rights by name while the request has the UUID, or the reverse. Only then does the check need a look-up.
+//! The owning cell checks every request itself. This check keeps a client from learning which databases exist, or where: a request
+//! without rights gets the same refusal, from the same node, whether the database exists or not. A token may grant rights by name
+//! while the request has the UUID, or the reverse. Only then does the check need a look-up.
 
 use tidemark_directory::{Listing, Names};
 use tidemark_host::Deadline;

@@ -1,4 +1,4 @@
-//! Waits for work that the node has received. From then on, only the node can say that nothing happened.
+//! Waits for work that was handed to the node. After the handover, only the node can report that it had no effect.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const LATENESS_MAX: Duration = Duration::from_secs(1);
 
 /// Waits for `work`, which may change something. If it panics or overruns `deadline`, the outcome is unknown.
 ///
-/// Boxes it before anything is awaited: a node's future is large, and each frame around it would hold it once more.
+/// Boxes `work` before anything is awaited: a node's future is large, and each frame around it would hold it once more.
 pub fn await_outcome<T>(
     deadline: Duration,
     work: impl Future<Output = Result<T, Failure>>,

@@ -1,4 +1,4 @@
-//! The loop of a request that its first try has not ended. All waits for one cell's leader belong to one [`LeaderSearch`].
+//! The retry loop for a request that its first local try did not complete. All waits for one cell's leader belong to one [`LeaderSearch`].
 //!
 //! A cluster of one cell is a directory that always answers "here": the loop never leaves that cell, and tries it by
 //! [`one_cell`]. With several cells, or on a replica without a catalogue, the node that the client asked does all the
@@ -7,15 +7,15 @@
 //! 1. It takes the cell from its catalogue or its copy, else from the cache, else from a look-up. All three are hints.
 //! 2. It tries its own copy, and then that cell's leader.
 //! 3. A node that gets a forwarded request and cannot run it answers 503. `tidemark-leader` names the leader of its cell.
-//!    `tidemark-cell` names the other cell of a move, or is `unknown`. The first few pointers are followed without a pause.
-//! 4. After `unknown` it asks the home. The database does not exist only if the home's answer leads to no cell that has it.
-//! 5. If the cell has no leader, or pointers lead in a circle, it waits. Meanwhile it asks the home once a second, because
-//!    the hint may be old.
+//!    `tidemark-cell` names the other cell of a move, or is `unknown`. The first few redirects are followed without a pause.
+//! 4. After `unknown` it asks the home cell. The database does not exist only if the home's answer leads to no cell that has it.
+//! 5. If the cell has no leader, or redirects lead in a circle, it waits. Meanwhile it asks the home once a second, because the hint
+//!    may be old.
 //! 6. If the database does not exist, the request may be the retry of its deletion or of another operation. The home has the
 //!    first answer.
 //!
-//! A request that may have run takes the same steps once more. The table of requests moves with its database, so the owner
-//! repeats the first answer. Only a success ends the doubt.
+//! A request that may have run takes the same steps once more. The table of requests moves with its database, so the owning cell
+//! repeats the first answer. The outcome stays unknown unless that retry succeeds.
 
 mod one_cell;
 
@@ -38,24 +38,24 @@ use crate::http::options::RequestOptions;
 use crate::http::{envelope, header, no_database};
 use crate::trace;
 
-/// The pause before each pointer beyond the first few.
+/// The pause before following each redirect beyond the first few.
 const HOP_PAUSE: Duration = Duration::from_millis(40);
-/// Bounds the look-up of step 5, which must not delay the wait for an election much.
+/// Timeout for re-checking a database's cell at the home cell (step 5), which must not prolong an election wait much.
 const RECHECK_MAX: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A database may arrive between a try at this node and the question where it is.
+/// The most local tries. A database may move here between a failed try and the lookup of its cell.
 const TRIES_HERE_MAX: usize = 3;
 
-/// What came of trying a request in one cell. Unless it is done, nothing happened.
+/// The outcome of trying a request in one cell. Except with `Done`, the request had no effect.
 enum Tried<T> {
     Done(T),
-    /// The request belongs in this cell. It is the same cell if another of its voters leads.
+    /// Retry in the given cell, which is the cell just tried if another of its voters leads.
     Next(CellId),
     /// The cell knows nothing of the database.
     Absent,
-    /// This is the answer if no leader is found.
+    /// The cell has no reachable leader. Holds the response to return if none is found in time.
     NoLeader(Result<Response, Failure>),
-    /// This is the answer, as it is, if no election ends in time.
+    /// Retry after an election. If none ends in time, this failure is returned unchanged.
     Failed(Failure),
     /// The next try may follow at once.
     Again,
@@ -80,12 +80,12 @@ pub(crate) struct Search<'r, R: Routable> {
     options: RequestOptions,
     cells: Cells,
     begun: Instant,
-    /// What came of the first try here. The request may have run, so the loop must take this before it tries anything.
+    /// The result of the first local try. The request may have run, so the loop must consume this before it retries.
     first: Option<Attempted<R>>,
     id: Option<RequestId>,
     why: Option<Why>,
     doubt: Option<InDoubt>,
-    /// The request has started over because its name had passed to another database.
+    /// The request was already retried because its database name now resolves to another database.
     has_followed_name: bool,
 }
 
@@ -137,7 +137,7 @@ impl<'r, R: Routable> Search<'r, R> {
         }
     }
 
-    /// Step 3.
+    /// Runs a request that another node forwarded, or redirects it (step 3 in the module's documentation).
     async fn answer_node(&mut self) -> Result<R::Output, Failure> {
         let node = self.route.node();
         let tried = match self.route.far() {
@@ -166,7 +166,7 @@ impl<'r, R: Routable> Search<'r, R> {
         let (directory, deadline) = (self.route.directory(), self.options.deadline);
         let hint = match (held, self.route.database) {
             (Some(cell), _) => {
-                // A refusal by the leader would show that the database exists.
+                // Authorize here: a rejection by the leader would reveal that the database exists.
                 if R::NEEDS_LEADER {
                     self.route.authorize(deadline).await?;
                 }
@@ -256,7 +256,7 @@ impl<'r, R: Routable> Search<'r, R> {
         }
     }
 
-    /// Step 6.
+    /// Tries the request at the home cell, which stores responses to operations on deleted databases (step 6).
     async fn answer_at_home(&mut self) -> Result<R::Output, Failure> {
         let route = self.route.in_cell(CellId::HOME);
         let mut election = LeaderSearch::new(self.options.deadline);
@@ -277,7 +277,7 @@ impl<'r, R: Routable> Search<'r, R> {
         }
     }
 
-    /// Step 1, for a database that this node does not hold.
+    /// Authorizes the request, and returns the cached cell of a database that this node does not hold (step 1).
     async fn hint(&mut self, database: &str) -> Result<Option<CellId>, Failure> {
         let (node, directory) = (self.route.node(), self.route.directory());
         self.route.authorize(self.options.deadline).await?;
@@ -291,7 +291,7 @@ impl<'r, R: Routable> Search<'r, R> {
         })
     }
 
-    /// Asks the home, and fails if there is no such database.
+    /// Looks up the database's cell at the home cell. Fails if the database does not exist.
     async fn look_up(&mut self, deadline: Deadline) -> Result<CellId, Failure> {
         let directory = self.route.directory();
         let database = self.route.database.unwrap_or_default();
@@ -314,7 +314,7 @@ impl<'r, R: Routable> Search<'r, R> {
         }
     }
 
-    /// Step 2.
+    /// Tries the request locally if possible, and then at the leader of the route's cell (step 2).
     async fn try_in(
         &mut self,
         route: DatabaseRoute<'_>,
@@ -331,7 +331,7 @@ impl<'r, R: Routable> Search<'r, R> {
         Box::pin(self.forward(route)).await
     }
 
-    /// Runs the request at this node, unless the result of the first try is still to be taken.
+    /// Returns the result of the first try if it is not yet consumed. Otherwise runs the request at this node.
     async fn attempt(&mut self) -> Attempted<R> {
         if let Some(first) = self.first.take() {
             return first;
@@ -346,7 +346,7 @@ impl<'r, R: Routable> Search<'r, R> {
         self.request.run_here(&options).await
     }
 
-    /// Chooses the id before the request first leaves. Returns how long it has waited.
+    /// Generates a request id, if needed, before the first forward. Returns how long the request has waited.
     fn prepare_to_forward(&mut self) -> Duration {
         assert!(self.first.is_none(), "the first try may have run");
         if self.request.needs_id() {
@@ -413,7 +413,7 @@ impl<'r, R: Routable> Search<'r, R> {
         ))
     }
 
-    /// Says what this leader knows of a database that it did not have. Returns `None` if it has it now.
+    /// Returns a redirect or `Absent` for a database that this leader lacked, or `None` if the database has since arrived.
     async fn point_on(&mut self) -> Result<Option<Tried<R::Output>>, Failure> {
         let (route, node) = (self.route, self.route.node());
         let database = route.database.unwrap_or_default();
@@ -424,7 +424,7 @@ impl<'r, R: Routable> Search<'r, R> {
         {
             return Ok(None);
         }
-        // The failure to locate a database names it too.
+        // Authorize before checking `cell`: even a lookup error would reveal the database.
         route.authorize(self.options.deadline).await?;
         self.note_why(Why::UnknownDatabase);
         Ok(Some(cell?.map_or(Tried::Absent, Tried::Next)))
@@ -441,7 +441,7 @@ impl<'r, R: Routable> Search<'r, R> {
             Sent::Answered(response) => {
                 self.doubt.take_if(|_| ends_doubt(&response, &options));
                 if let Some(database) = route.database {
-                    // The leader of a cluster of one cell answers so itself, and gives no pointer.
+                    // In a cluster of one cell, the leader returns "no such database" instead of a redirect.
                     let failure = header::text(response.headers(), headers::FAILURE);
                     match failure == Some(FailureKind::NoDatabase.name()) {
                         true => route.directory().forget(database),

@@ -35,7 +35,7 @@ pub fn request(route: &str, head: &Parts, admitted: bool) -> Span {
         let parent = global::get_text_map_propagator(|known| {
             known.extract_with_context(&Context::new(), &came)
         });
-        // This fails if only the log wants spans, and no collector.
+        // Fails harmlessly if spans are enabled only for logging, without a trace collector.
         let _ = span.set_parent(parent);
     }
     span

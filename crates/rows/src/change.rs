@@ -1,16 +1,16 @@
-//! What a decoder reports.
+//! The table and row changes that a decoder reports.
 
 use std::ops::ControlFlow;
 
 use tidemark_protocol::ValueRef;
 use tidemark_protocol::layout::Layout;
 
-/// Names of the rowid, unless a column has them.
+/// SQLite's names for the rowid. A column with the same name shadows one.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// Receives changes, in the order that the [crate] describes.
 pub trait Sink {
-    /// Takes one change. `Break` ends the work with [`crate::Error::Stopped`].
+    /// Receives one change. Returning `Break` aborts decoding with [`crate::Error::Stopped`].
     fn change(&mut self, change: Change<'_>) -> ControlFlow<()>;
 }
 
@@ -39,7 +39,7 @@ pub enum Change<'a> {
         after: &'a Table,
         added: usize,
     },
-    /// The content of a virtual table changed, but pages do not show its rows.
+    /// The content of a virtual table changed, but its rows cannot be decoded from pages.
     Touched(&'a Table),
     /// A row of a snapshot.
     Read(Row<'a>),
@@ -69,7 +69,7 @@ impl Table {
         ROWID_NAMES.into_iter().find(is_free).unwrap_or("rowid")
     }
 
-    /// Whether pages show the rows. If not, the table only gives [`Change::Touched`].
+    /// Whether the table's rows can be decoded from pages. If not, its changes are reported only as [`Change::Touched`].
     pub fn has_rows(&self) -> bool {
         let shadows = self.layout.shadows.as_ref();
         shadows.is_none_or(|shadows| shadows.content.is_some())
@@ -80,9 +80,9 @@ impl Table {
 #[derive(Clone, Copy, Debug)]
 pub struct Row<'a> {
     pub table: &'a Table,
-    /// One for each column of the table's layout.
+    /// One value for each column of the table's layout.
     pub values: &'a [ValueRef<'a>],
-    /// Present if the rowid is the row's key: the table declares none, or that key has a NULL in this row.
+    /// Set if the rowid identifies the row: the table has no primary key, or this row's primary key contains a NULL.
     pub rowid: Option<i64>,
 }
 

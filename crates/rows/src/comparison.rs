@@ -1,11 +1,11 @@
 //! Counts what differs between two states, for the preview of a restore.
 //!
-//! Unlike a stream, it matches tables by name alone, and compares the columns that both states have. A row is identified
-//! by its rowid, or by its primary key in a table without rowids. In a virtual table, or where the kind of key has changed, all its
+//! Unlike a change stream, it matches tables by name alone, and compares the columns that both states have. A row is identified by
+//! its rowid, or by its primary key in a table without rowids. In a virtual table, or where the kind of key has changed, all its
 //! values identify it.
 //!
 //! It reads the interior pages of the present state, and the leaves that differ. Only if an overflow page differs and its leaf does
-//! not, it must read all leaves of the present to find that one.
+//! not, must it read all leaves of the present state, to find that leaf.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hasher};
@@ -26,12 +26,12 @@ use crate::schema::{Layouts, Object, SCHEMA_ROOT, Schema, extends};
 use crate::table_pair::{States, TablePair};
 use crate::walk::{PageMap, Walk};
 
-/// Rows without a key whose hashes are held at a time. More take several passes.
+/// The most hashes of keyless rows held in memory. A larger table takes several passes.
 const HASHES_MAX: usize = if cfg!(test) { 64 } else { 1 << 20 };
 
-/// A state that also answers SQL. Only SQLite can tell the rows of R*Tree, and of FTS5 without its own content.
+/// A database state that can also run SQL. Only SQLite can read the rows of R*Tree, and of FTS5 without its own content.
 pub trait Queryable: Pages {
-    /// Gives each value of each row of a query. Returns `false` if the query failed, which ends in [`Error::Stopped`].
+    /// Runs a query, and calls `take` for each value of each row. Returns `false` on failure, which causes [`Error::Stopped`].
     fn select(&self, sql: &str, take: &mut dyn FnMut(ValueRef<'_>)) -> bool;
 }
 
@@ -43,7 +43,7 @@ pub fn compare(
     differing: &[PageNo],
     layouts: &dyn Layouts,
 ) -> Result<Vec<Difference>> {
-    // The walk goes back in time, because it needs a map of the state where it begins, and the present is cheaper to read.
+    // The present state serves as `old`: the walk needs a page map of its starting state, and the present is cheaper to read.
     let states = States {
         old: Pager::new(now),
         new: Pager::new(then),
@@ -61,7 +61,7 @@ pub fn compare(
     let shared: Vec<_> = pairs.iter_mut().map(SharedColumns::of).collect();
     TablePair::walk_all(&mut pairs, &mut walk, &states)?;
 
-    // `fts5vocab` has no pages, and shows another virtual table.
+    // An `fts5vocab` table has no pages and derives from another virtual table, so compare it if any virtual table changed.
     let mut is_any_touched = false;
     for pair in pairs
         .iter()
@@ -173,7 +173,7 @@ struct SharedColumns {
 }
 
 impl SharedColumns {
-    /// Also decides whether the pair keeps its rows.
+    /// Projects both versions of a table onto their common columns. Also sets `pair.keeps_rows`.
     fn of(pair: &mut TablePair<'_>) -> Self {
         let (Some(now), Some(then)) = (pair.old, pair.new) else {
             let table = project(pair.table, &[]);
@@ -203,7 +203,7 @@ impl SharedColumns {
     }
 }
 
-/// Returns where each layout has the columns that both have, generated ones aside. A new name in the place of one that is gone
+/// Returns the indexes of the common columns in each layout, excluding generated ones. A new name at the index of a removed one
 /// counts as a renamed column.
 fn match_columns(one: &Layout, other: &Layout) -> (Vec<usize>, Vec<usize>) {
     let [ones, others] = [one, other].map(|layout| {
@@ -263,12 +263,12 @@ fn count_by_key(
     })
 }
 
-/// Counts rows that have no key, and so may be there several times. `sides` has the present and the past.
+/// Counts the differing rows of a table without a key, which may have duplicates. `sides` is the present and the past state.
 fn count_by_values(
     sides: [Option<(&dyn Queryable, Rows<'_>)>; 2],
     counts: &mut Difference,
 ) -> Result<()> {
-    // Each pass takes the hashes with one remainder of a divisor. If those are too many, it becomes two passes.
+    // Each pass handles the hashes with `hash % divisor == remainder`. A pass with too many is split in two.
     let mut passes = vec![(0, 1_u64)];
     while let Some((remainder, divisor)) = passes.pop() {
         let mut surplus = HashMap::<u64, i64>::new();
@@ -295,7 +295,7 @@ fn count_by_values(
 fn hash_rows(state: &dyn Queryable, rows: Rows<'_>, mut take: impl FnMut(u64)) -> Result<()> {
     let columns = &rows.table.layout.columns;
     let (mut bytes, mut taken) = (Vec::new(), 0);
-    // Each row ends with a NULL of ours, so that a row without columns counts too.
+    // Each row ends with an extra NULL, so that a row without columns is counted too.
     let mut add = |value: ValueRef<'_>| {
         append_to_key(value, &mut bytes);
         taken += 1;

@@ -1,4 +1,4 @@
-//! Reads the rows that a walk found in one state.
+//! Reads the rows that a B-tree walk has selected in one database state.
 
 use std::collections::vec_deque;
 use std::ops::Range;
@@ -64,7 +64,7 @@ impl<'a> Rows<'a> {
         take(self.row(&values, cell.rowid))
     }
 
-    /// Replaces `key` by that of a row. Overflow pages are read only if the key reaches into them.
+    /// Encodes a row's key into the buffer `key`. Overflow pages are read only if the key extends into them.
     pub(crate) fn key(self, entry: &Entry, key: &mut Vec<u8>) -> Result<()> {
         let mut write = |row: Row<'_>| {
             key.clear();
@@ -98,7 +98,7 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// A place among rows. A clone reads ahead.
+/// An iterator over `Rows`. Clone it to look ahead.
 #[derive(Clone)]
 pub(crate) struct Cursor<'a> {
     pager: &'a Pager<'a>,

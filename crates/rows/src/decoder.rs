@@ -20,18 +20,18 @@ pub(crate) const KEY_BYTES_MAX: usize = 64 << 20;
 
 type Report<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<()>;
 
-/// What a decoder reports.
+/// The settings of a decoder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The tables to report, in any case, or `None` for all. Others count as absent, and their pages are not read. So a table that
-    /// is renamed to one of these is new, and comes with all its rows.
+    /// The tables to report, matched case-insensitively, or `None` for all. Others count as absent, and their pages are not read. So
+    /// a table that is renamed to one of these is new, and comes with all its rows.
     pub tables: Option<Vec<String>>,
-    /// Report no changes of tables. A table that is dropped, truncated or renamed gives a delete for each row instead. So does
-    /// one whose old rows read differently by name, as after `RENAME COLUMN`.
+    /// Report only row changes, not schema changes. A table that is dropped, truncated or renamed yields a delete for each row
+    /// instead. So does one whose old rows now have other values under their column names, as after `RENAME COLUMN`.
     pub rows_only: bool,
     /// The memory for pairing rows whose key is not the rowid. Less makes huge changes slower, with the same result.
     pub key_bytes_max: usize,
-    /// Take whatever may be a rename for one, as 0.2.0 did. It serves the cursors that have counted those changes.
+    /// Treat every possible rename as a rename, as 0.2.0 did. Needed to resume cursors that counted changes that way.
     pub guesses_renames: bool,
 }
 
@@ -46,7 +46,7 @@ impl Default for Options {
     }
 }
 
-/// Knows the tables of one state, and which pages they have. It holds no page.
+/// Decodes page changes into row changes. It keeps the current state's schema and page map, but no page contents.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Decoder {{ options: {options:?}, .. }}")]
 pub struct Decoder {
@@ -58,7 +58,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Begins at a state. It reads the pages of the wanted tables once.
+    /// Creates a decoder at the state `pages`. It reads the pages of the selected tables once.
     pub fn open(pages: &dyn Pages, layouts: Arc<dyn Layouts>, options: Options) -> Result<Self> {
         Self::begin(pages, layouts, options, None)
     }
@@ -94,7 +94,7 @@ impl Decoder {
     ) -> Result<()> {
         let (old, new) = (Pager::new(old), Pager::new(new));
         let mut written: Vec<_> = written.into_iter().map(|page| page.0).collect();
-        // The header changes whenever the file grows. That is no reason to read the schema.
+        // Ignore page 1 if only the file header changed, as it does whenever the file grows. This avoids rereading the schema.
         if written.contains(&SCHEMA_ROOT)
             && old.get(SCHEMA_ROOT)?[FILE_HEADER_BYTES..]
                 == new.get(SCHEMA_ROOT)?[FILE_HEADER_BYTES..]
@@ -108,7 +108,7 @@ impl Decoder {
         )
     }
 
-    /// Returns the wanted tables of the present state, sorted by name.
+    /// Returns the selected tables of the current state, sorted by name.
     pub fn tables(&self) -> impl Iterator<Item = &Table> {
         self.schema.tables.iter().map(|stored| &*stored.table)
     }
@@ -119,7 +119,7 @@ impl Decoder {
         &self.corrected
     }
 
-    /// Returns the memory that grows with the database.
+    /// Returns the size of the page map in bytes: the part of the decoder that grows with the database.
     pub fn bytes(&self) -> usize {
         self.map.bytes()
     }
@@ -189,7 +189,7 @@ impl Decoder {
                 renames::correct(&mut pairs, schemas, states, &walk, options.key_bytes_max)?;
         }
         if !corrected.is_empty() {
-            // The first walk has skipped the pages that the corrected tables share.
+            // Walk again: the first walk skipped the pages that a corrected table shares between the two states.
             drop(walk);
             walk = Walk::new(map, page_count);
             walk.mark(written);
@@ -242,7 +242,7 @@ fn read_schema(
     Schema::new(&objects, is_wanted, known, layouts)
 }
 
-/// Pairs each table that has one of these roots with itself.
+/// Returns a pair for each table with one of these root pages. The schema is unchanged, so both sides are the same.
 fn written_tables<'a>(schema: &'a Schema, roots: &[u32]) -> Vec<TablePair<'a>> {
     let mut indexes: Vec<_> = roots
         .iter()

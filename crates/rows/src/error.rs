@@ -6,7 +6,7 @@ use tidemark_protocol::{Failure, PageNo};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
-/// Why the work ended early. What the sink has received is incomplete.
+/// Why decoding failed. The changes that the sink has received are incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot read page {page}")]

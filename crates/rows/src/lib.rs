@@ -1,25 +1,25 @@
 //! Finds the rows that differ between two states of a SQLite database, from the pages that differ.
 //!
-//! A [`Decoder`] stands at one state. Given the next state and the pages that were written, it reports each [`Change`] to a
-//! [`Sink`]. That costs what was written, whatever the size of the database. The crate does no I/O and runs no SQL: [`Pages`] and
+//! A [`Decoder`] is positioned at one state. Given the next state and the pages that were written, it reports each [`Change`] to a
+//! [`Sink`]. The cost grows with the pages written, not with the database. The crate does no I/O and runs no SQL: [`Pages`] and
 //! [`Layouts`] come from the caller. Malformed pages give an [`Error`], never a panic or an endless loop.
 //!
 //! # Order
 //!
-//! The changes and their order depend on the two states alone. So every node reports the same, and a count can name a place.
+//! The changes and their order depend on the two states alone. So every node reports the same, and a count can serve as an offset.
 //!
 //! 1. The dropped tables.
 //! 2. The renamed tables.
 //! 3. For each table: truncate, schema, touched.
 //! 4. For each table: the deletes, then the creates and updates together.
 //!
-//! Tables come by the bytes of their new names. Rows come in the order of their B-tree: by rowid, or by key in a table without
+//! Tables are ordered bytewise by their new names. Rows come in the order of their B-tree: by rowid, or by key in a table without
 //! rowids. Nothing is sorted, so even a snapshot takes only some bytes for each page, and one row at a time.
 //!
 //! # Modules
 //!
 //! `decoder` has the main path. `schema` reads the tables, and `table_pair` matches those of two states, which `renames` checks.
-//! `walk` finds the cells that may differ, and `pairing` matches their rows. `node` and `record` know SQLite's file format.
+//! `walk` finds the cells that may differ, and `pairing` matches their rows. `node` and `record` parse SQLite's file format.
 //! `comparison` uses the same parts to count rows.
 
 mod change;

@@ -12,13 +12,13 @@ use crate::record::varint;
 
 /// Page 1 begins with the header of the file.
 pub(crate) const FILE_HEADER_BYTES: usize = 100;
-/// What an overflow page holds, after the number of the next one.
+/// The payload bytes of an overflow page, after the pointer to the next one.
 const OVERFLOW_BYTES: usize = PAGE_SIZE - 4;
-/// How much of a record stays in its cell.
+/// SQLite's limits on how much of a record is stored in its cell rather than in overflow pages.
 const LOCAL_BYTES_MIN: usize = (PAGE_SIZE - 12) * 32 / 255 - 23;
 const INDEX_LOCAL_BYTES_MAX: usize = (PAGE_SIZE - 12) * 64 / 255 - 23;
 const TABLE_LOCAL_BYTES_MAX: usize = PAGE_SIZE - 35;
-/// SQLite writes no longer record.
+/// SQLite's maximum record size.
 const RECORD_BYTES_MAX: usize = 1_000_000_000;
 
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub(crate) struct Node {
     pub(crate) cell_count: u16,
     pub(crate) is_leaf: bool,
     has_rowids: bool,
-    /// Where the offsets of the cells begin.
+    /// The offset of the cell pointer array in the page.
     offsets: usize,
     image: Rc<Image>,
 }
@@ -38,9 +38,9 @@ pub(crate) struct Cell<'a> {
     /// 0 in a table without rowids.
     pub(crate) rowid: i64,
     pub(crate) record_bytes: usize,
-    /// The first page with the rest of the record, if there is a rest.
+    /// The first overflow page, or 0 if the record fits in the cell.
     pub(crate) overflow: u32,
-    /// The beginning of the record.
+    /// The part of the record that is stored in the cell.
     pub(crate) local: &'a [u8],
 }
 
@@ -105,7 +105,7 @@ impl Node {
         let (local, overflow) = if record_bytes <= local_max {
             (rest.get(..record_bytes)?, 0)
         } else {
-            // The cell takes what would not fill the last overflow page, if that fits.
+            // SQLite keeps in the cell the remainder that would not fill a whole overflow page, if it fits.
             let bytes = LOCAL_BYTES_MIN + (record_bytes - LOCAL_BYTES_MIN) % OVERFLOW_BYTES;
             let bytes = if bytes <= local_max {
                 bytes

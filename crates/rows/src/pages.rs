@@ -12,7 +12,7 @@ use crate::error::{Error, Result, corrupt};
 /// Enough for a small transaction to read each page once.
 const CACHED_PAGES: usize = 31;
 
-/// Shorter records are read without asking for memory.
+/// Records up to this size are read without reserving memory.
 pub const LONG_RECORD_BYTES: usize = 256 << 10;
 
 pub(crate) type Image = [u8; PAGE_SIZE];
@@ -21,10 +21,10 @@ pub(crate) type Image = [u8; PAGE_SIZE];
 pub trait Pages {
     fn page_count(&self) -> u32;
 
-    /// Reads a page, from 1 up to the count. Long work reads pages all the time, so an error here is the way to cancel it.
+    /// Reads a page, numbered from 1. Decoding calls this often, so returning an error is the way to cancel it.
     fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()>;
 
-    /// Asks for the memory of a record above [`LONG_RECORD_BYTES`]. What this returns is dropped with the record.
+    /// Reserves memory for a record above [`LONG_RECORD_BYTES`]. The returned guard is dropped with the record.
     fn reserve(&self, _bytes: usize) -> io::Result<Box<dyn Any>> {
         Ok(Box::new(()))
     }
@@ -45,7 +45,7 @@ impl Pages for Vec<u8> {
 
 type Slot = Option<(u32, Rc<Image>)>;
 
-/// Reads the pages of a state during one call.
+/// A caching page reader for one database state. It lives for one call of the decoder.
 pub(crate) struct Pager<'a> {
     pages: &'a dyn Pages,
     pub(crate) count: u32,
@@ -61,7 +61,7 @@ impl<'a> Pager<'a> {
         }
     }
 
-    /// Asks for the memory of the record that goes on at `page`, if it is long.
+    /// Reserves memory for a record, if it is long. `page` is its first overflow page, for the error.
     pub(crate) fn reserve(&self, page: u32, bytes: usize) -> Result<Option<Box<dyn Any>>> {
         let reserved = (bytes > LONG_RECORD_BYTES).then(|| self.pages.reserve(bytes));
         reserved.transpose().map_err(|source| Error::Read {
@@ -102,7 +102,7 @@ impl<'a> Pager<'a> {
     }
 }
 
-/// Reads a big-endian number. Beyond the end it is 0, which is no page.
+/// Reads a big-endian number. Returns 0, an invalid page number, if `at` is out of bounds.
 #[inline]
 pub(crate) fn u32_at(image: &Image, at: usize) -> u32 {
     let bytes = image.get(at..).and_then(<[u8]>::first_chunk);

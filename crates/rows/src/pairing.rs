@@ -1,9 +1,9 @@
 //! Pairs the old and new rows of a table by key, in bounded memory and without sorting.
 //!
 //! Both sides come in the order of their B-trees, so a merge finds most partners, and all if the key is the rowid. With another key
-//! the partner may be anywhere: `REPLACE` gives a row a new rowid, and the merge knows no collations. So the keys that the merge
-//! leaves over are collected, as many as fit in memory, and looked up in one pass over the other side. The bound on memory decides
-//! how many such passes there are, but never the result.
+//! the partner may be anywhere: `REPLACE` gives a row a new rowid, and the merge ignores collations. So the keys that the merge
+//! leaves unmatched are collected, as many as fit in memory, and looked up in one pass over the other side. The bound on memory
+//! decides how many such passes there are, but never the result.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -16,13 +16,13 @@ use crate::record::is_identical;
 use crate::sabotage::{Fault, is_planted};
 use crate::walk::{Runs, Walk};
 
-/// What a key takes in the hash table beside its own bytes.
+/// The hash table's overhead per key.
 const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// The page and cell of the row with each key, if there is such a row.
 type Partners = HashMap<Box<[u8]>, Option<(u32, u16)>>;
 
-/// Reports the deletes, and then the creates and updates. `walk` is given if equal cells mean equal rows.
+/// Reports the deletes, then the creates and updates. Pass `walk` only if identical cells mean equal rows: they are skipped.
 pub(crate) fn report_rows(
     old: Rows<'_>,
     new: Rows<'_>,
@@ -81,7 +81,7 @@ pub(crate) fn records_differ(old: Rows<'_>, new: Rows<'_>) -> Result<bool> {
     }
 }
 
-/// Removes the cells with which both sides begin, or end. Of a small transaction this leaves only the changed rows.
+/// Removes the common prefix (`FRONT`) or suffix of the old and new cells. For a small transaction, only changed rows remain.
 fn trim<const FRONT: bool>(
     walk: &Walk<'_>,
     (old, old_runs): (Rows<'_>, &mut Runs),
@@ -116,21 +116,21 @@ fn trim<const FRONT: bool>(
     Ok(())
 }
 
-/// Goes through the left rows, and keeps pace on the right.
+/// A merge join: iterates over the left rows, and advances through the right rows to find each one's match.
 #[derive(Clone)]
 struct Merge<'a> {
     left: Rows<'a>,
     right: Rows<'a>,
     lefts: Cursor<'a>,
     rights: Cursor<'a>,
-    /// The first right row that is not passed yet.
+    /// The next unconsumed right row.
     candidate: Option<Entry>,
     walk: Option<&'a Walk<'a>>,
-    /// Whether rowids do not suffice to find partners.
+    /// Whether rows must be matched by primary key instead of rowid.
     uses_keys: bool,
     /// With `uses_keys`, the key of the last left row.
     key: Vec<u8>,
-    /// Empty until it is needed.
+    /// The key of `candidate`. Empty until it is needed.
     candidate_key: Vec<u8>,
 }
 
@@ -153,7 +153,7 @@ impl<'a> Merge<'a> {
         })
     }
 
-    /// Gives each left row with the page and cell of its partner. Rows that surely did not change may be left out.
+    /// Calls `take` with each left row and the page and cell of the matching right row. Unchanged rows may be skipped.
     fn pair(
         mut self,
         key_bytes_max: usize,
@@ -176,7 +176,7 @@ impl<'a> Merge<'a> {
         Ok(())
     }
 
-    /// Looks up the present key, and the following ones for which the merge finds no partner.
+    /// Fills `partners` in one scan of the right rows, for the current key and the next keys that the merge cannot match.
     fn look_ahead(mut self, key_bytes_max: usize, partners: &mut Partners) -> Result<()> {
         partners.clear();
         partners.insert(self.key[..].into(), None);

@@ -3,7 +3,7 @@
 use tidemark_protocol::ValueRef;
 use tidemark_protocol::layout::Layout;
 
-/// Takes a number of one to nine bytes from the front.
+/// Consumes a SQLite varint (one to nine bytes) from the front of `bytes`.
 #[inline]
 pub(crate) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let (mut value, mut taken) = (0, 0);
@@ -104,7 +104,7 @@ pub(crate) fn append_to_key(value: ValueRef<'_>, key: &mut Vec<u8>) {
         }
         ValueRef::Text(bytes) | ValueRef::Blob(bytes) => {
             key.push(3 + u8::from(matches!(value, ValueRef::Blob(_))));
-            // A zero inside is followed by 255, and the one at the end is not.
+            // Escape each zero byte as 0, 255, and terminate the value with a single 0.
             for piece in bytes.split(|byte| *byte == 0) {
                 key.extend_from_slice(piece);
                 key.extend_from_slice(&[0, 255]);

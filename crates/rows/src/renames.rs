@@ -5,8 +5,8 @@
 //!
 //! - Old rows continue under a new name only if all of them are still there, unchanged. Otherwise the table is sent again. No
 //!   `before` can then show a row or a value under a name that it never had.
-//! - A table is reported as renamed only if that can be told: it has kept its rows, or the schema's version has grown too little for a
-//!   drop and a creation. Otherwise the old table is dropped and the new one created, which gives the same state in both cases.
+//! - A table is reported as renamed only if there is evidence: it has kept its rows, or the schema's version has grown too little for
+//!   a drop and a creation. Otherwise the old table is dropped and the new one created, which gives the same state in both cases.
 
 use tidemark_protocol::sql::tokens;
 
@@ -19,10 +19,10 @@ use crate::schema::{SCHEMA_ROOT, Schema, Stored};
 use crate::table_pair::{States, TablePair};
 use crate::walk::Walk;
 
-/// Where page 1 has the schema's version. Each statement that changes the schema adds one.
+/// The offset of the schema version in page 1. Each statement that changes the schema increments it.
 const SCHEMA_VERSION_AT: usize = 40;
 
-/// Corrects the pairs, which must then be walked again. Returns the old and the new name of each table that it has corrected.
+/// Corrects wrongly guessed renames in `pairs`, which must then be walked again. Returns each corrected table's old and new name.
 pub(crate) fn correct(
     pairs: &mut Vec<TablePair<'_>>,
     (old_schema, new_schema): (&Schema, &Schema),
@@ -47,7 +47,7 @@ pub(crate) fn correct(
         } else if old.rowid != new.rowid {
             false
         } else if has_all_rows && !is_empty(old, states)? {
-            // A restore may undo a rename.
+            // Check the old name too, because a restore may undo a rename.
             has_quoted_name(new) || has_quoted_name(old)
         } else {
             if is_shortest.is_none() {
@@ -100,7 +100,7 @@ fn is_empty(old: &Stored, states: &States<'_>) -> Result<bool> {
     Ok(true)
 }
 
-/// `RENAME TO` always writes the name in double quotes.
+/// Whether the table's SQL has its name in double quotes, as `RENAME TO` always writes it.
 fn has_quoted_name(stored: &Stored) -> bool {
     let mut words = tokens(&stored.table.sql).skip_while(|word| !word.is("TABLE"));
     words.nth(1).is_some_and(|name| name.text.starts_with('"'))

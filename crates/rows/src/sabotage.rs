@@ -1,4 +1,4 @@
-//! Faults that this crate's tests plant, to see that they find them. Other builds have none.
+//! Deliberate bugs that this crate's tests inject, to check that the tests detect them. Only test builds have them.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {

@@ -17,9 +17,9 @@ use crate::walk::Runs;
 /// The root of `sqlite_schema`.
 pub(crate) const SCHEMA_ROOT: u32 = 1;
 
-/// Says how tables are stored. The engine's `table_layout` is one. A decoder asks only for definitions that are new to it.
+/// Provides tables' storage layouts, as the engine's `table_layout` does. A decoder calls it only for new definitions.
 pub trait Layouts: Send + Sync {
-    /// Takes a table's name and text as `sqlite_schema` has them.
+    /// Returns the layout of a table, given its name and SQL from `sqlite_schema`.
     fn layout(&self, name: &str, sql: &str) -> std::result::Result<Layout, String>;
 
     /// Reserves the memory of a layout that the decoder will keep.
@@ -36,7 +36,7 @@ impl<F: Fn(&str, &str) -> std::result::Result<Layout, String> + Send + Sync> Lay
 
 /// A row of `sqlite_schema`.
 pub(crate) struct Object {
-    /// A rename keeps it.
+    /// The rowid in `sqlite_schema`, which a rename preserves.
     pub(crate) rowid: i64,
     pub(crate) kind: String,
     pub(crate) name: String,
@@ -130,9 +130,9 @@ pub(crate) fn vector_tables(objects: &[Object]) -> HashSet<String> {
 #[derive(Clone)]
 pub(crate) struct Stored {
     pub(crate) table: Arc<Table>,
-    /// The root of the tree with its rows. If it has no such tree, the roots of all its shadow tables.
+    /// The root page of the B-tree with the table's rows. If there is no such tree, the roots of all its shadow tables.
     pub(crate) roots: Vec<u32>,
-    /// That of its row in `sqlite_schema`.
+    /// The rowid of the table's row in `sqlite_schema`.
     pub(crate) rowid: i64,
 }
 
@@ -142,7 +142,7 @@ pub(crate) struct Schema {
     pub(crate) tables: Vec<Stored>,
     /// Indexes into `tables`.
     pub(crate) by_root: HashMap<u32, usize>,
-    /// The objects that statements have created, wanted or not.
+    /// All schema objects except SQLite's internal ones, including tables that are not selected.
     names: Vec<Name>,
 }
 
@@ -155,7 +155,7 @@ struct Name {
 }
 
 impl Schema {
-    /// Takes the wanted tables, but no shadow tables. Layouts come from `known` where the text is the same.
+    /// Builds the schema of the tables that `is_wanted` selects, without shadow tables. Reuses layouts from `known` for unchanged SQL.
     pub(crate) fn new(
         objects: &[Object],
         is_wanted: impl Fn(&Object) -> bool,
@@ -254,7 +254,7 @@ fn define(object: &Object, layouts: &dyn Layouts) -> Result<Table> {
     })
 }
 
-/// Whether any record means the same under both layouts, but for columns that `new` adds at the end. Names do not count.
+/// Whether every record decodes the same under both layouts, except for columns that `new` appends. Names are ignored.
 pub(crate) fn extends(new: &Layout, old: &Layout) -> bool {
     let reads_alike = |(new, old): (&Column, &Column)| {
         new.is_real == old.is_real && is_identical(new.default.borrowed(), old.default.borrowed())

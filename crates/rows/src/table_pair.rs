@@ -1,4 +1,4 @@
-//! One table in two states.
+//! Pairs the old and the new version of each table.
 
 use std::collections::HashSet;
 
@@ -15,7 +15,7 @@ use crate::walk::{Runs, Walk};
 
 static NO_RUNS: Runs = Runs::new();
 
-/// The two states.
+/// The old and the new database state that are being compared.
 pub(crate) struct States<'a> {
     pub(crate) old: Pager<'a>,
     pub(crate) new: Pager<'a>,
@@ -26,9 +26,9 @@ pub(crate) struct TablePair<'a> {
     pub(crate) new: Option<&'a Stored>,
     /// The new table, or the old one if it is gone.
     pub(crate) table: &'a Table,
-    /// Whether a cell that both have is the same row. If not, the walk gives all rows of both.
+    /// Whether an identical cell means the same row in both states. If not, the walk returns all old and all new rows.
     pub(crate) keeps_rows: bool,
-    /// What the last walk found, for each root.
+    /// The cells that may differ according to the last walk, for each of the table's B-trees.
     old_runs: Vec<Runs>,
     new_runs: Vec<Runs>,
 }
@@ -52,8 +52,8 @@ impl<'a> TablePair<'a> {
         }
     }
 
-    /// Pairs the tables of two schemas, sorted by name. A table is known by its name. With `finds_renames`, a new name continues one
-    /// that is gone if it has the same root and columns. That is a guess, which [`crate::renames`] checks.
+    /// Pairs the tables of two schemas by name, in name order. With `finds_renames`, a new table is paired with a removed one that
+    /// has the same root page and columns. That is a guess, which [`crate::renames`] checks.
     pub(crate) fn all(old: &'a Schema, new: &'a Schema, finds_renames: bool) -> Vec<Self> {
         let mut continued = HashSet::new();
         let mut pairs = Vec::new();
@@ -87,7 +87,7 @@ impl<'a> TablePair<'a> {
         pairs
     }
 
-    /// Whether a consumer that gets no schema can keep its rows. It takes a column that a row lacks as NULL.
+    /// Whether old rows stay valid for a consumer that gets no schema changes, and reads a missing column as NULL.
     pub(crate) fn reads_alike_by_name(&self) -> bool {
         let mut olds = self.old.iter().flat_map(|it| &it.table.layout.columns);
         self.table
@@ -154,10 +154,10 @@ impl<'a> TablePair<'a> {
     }
 }
 
-/// Whether a consumer can keep its rows of `old`, with their values by position.
+/// Whether a consumer's rows of `old` stay valid under `new`, with values matched to columns by position.
 fn keeps_rows(old: &Table, new: &Table) -> bool {
     let (olds, news) = (&old.layout.columns, &new.layout.columns);
-    // A name in another place means that a column was dropped or moved, and not that all behind it were renamed.
+    // A name at another index means that a column was dropped or moved, not that all later columns were renamed.
     let mut renamed = olds
         .iter()
         .zip(news)

@@ -35,7 +35,7 @@ const ADDED_COLUMNS: [&str; 12] = [
     "AS (k || 'x')",
 ];
 
-/// The name, the definition, and how to insert a row for each `i`. Only the first two have rows in a stream.
+/// Each virtual table's name, definition and INSERT clause. Only the first two have their rows in a change stream.
 const VIRTUAL_TABLES: [(&str, &str, &str); 4] = [
     (
         "search",
@@ -61,8 +61,8 @@ const VIRTUAL_TABLES: [(&str, &str, &str); 4] = [
 
 /// Makes transactions for the tables `t0` to `t4`, `search`, `localized`, `vectors`, and some whose names begin with `old` or `opaque`.
 ///
-/// It knows nothing of the database, so restores may come in between. Some transactions fail with an error of SQL, and some write
-/// nothing. The database stays within a few megabytes. One table has a column called `rowid`, so select `_rowid_`.
+/// It does not track the database's state, so a test may restore between transactions. Some transactions fail with a SQL error, and
+/// some write nothing. The database stays within a few megabytes. One table has a column called `rowid`, so select `_rowid_`.
 #[derive(Clone, Debug)]
 pub struct Generator(Rng);
 
@@ -135,7 +135,7 @@ impl Generator {
             (20, "(n - 300) << (i % 55)"),
             (20, "iif(i % 2, n / 4.0, 'é\"' || char(10, 128512))"),
             (60, "printf('%.*c', n, 'a')"),
-            // These two lie around the lengths at which cells overflow.
+            // The next two values have lengths near the thresholds at which cells overflow.
             (30, "printf('%.*c', 980 + n % 30, 'b')"),
             (6, "printf('%.*c', 4040 + n % 30, 'c')"),
             (4, "printf('%.*c', 5000 + n * 20, 'd')"),
@@ -176,7 +176,7 @@ impl Generator {
             9 => format!(
                 "DROP INDEX IF EXISTS by_{column}; CREATE INDEX by_{column} ON {table}(r, v); ANALYZE"
             ),
-            // The schema gets overflow pages and interior pages.
+            // Long view definitions give `sqlite_schema` overflow pages and interior pages.
             10 => format!(
                 "DROP VIEW IF EXISTS {column}; CREATE VIEW {column} AS SELECT '{}'",
                 "s".repeat(self.0.usize(..6000))

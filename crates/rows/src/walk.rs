@@ -1,16 +1,16 @@
 //! Finds the cells in which two states may differ, without reading what they share.
 //!
-//! The map has the parent of each page in the old state. A page is never judged by its content alone: `DELETE` and `DROP` free
-//! pages without writing them, and a restore takes them back in the same way.
+//! The map has the parent of each page in the old state. A page is never judged by its content alone: `DELETE` and `DROP` free pages
+//! without writing them, and a restore reuses them in the same way.
 //!
 //! 1. [`Walk::mark`] marks each written page and its ancestors. If an overflow page is marked, the page with its cell counts as
 //!    written, because an update of equal length may write nothing else.
 //! 2. [`Walk::new_tree`] goes down from a root. A page that was in the same tree and is not written is *kept*, and only its marked
-//!    children are visited. Any other page gives its cells, and all its children are visited.
+//!    children are visited. Any other page yields its cells, and all its children are visited.
 //! 3. [`Walk::old_tree`] does the same in the old state, once all new trees are walked. It skips exactly the kept pages.
-//! 4. [`Walk::commit`] makes the map that of the new state.
+//! 4. [`Walk::commit`] updates the map to the new state.
 //!
-//! No page is visited twice in a state, so a walk ends on any bytes.
+//! No page is visited twice in a state, so a walk terminates even on corrupt pages.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,7 +24,7 @@ use crate::sabotage::{Fault, is_planted};
 
 /// SQLite refuses a deeper tree.
 const DEPTH_MAX: usize = 20;
-/// Where page 1 names the first page of the list of free pages.
+/// The offset in page 1 of the pointer to the first freelist trunk page.
 const FREELIST_AT: usize = 32;
 
 /// The page is an overflow page. This is the only flag that outlasts a walk.
@@ -39,14 +39,14 @@ const NEW_OVERFLOW: u8 = 1 << 6;
 /// The parent of each page of some trees, by page number. It takes five bytes a page.
 #[derive(Clone, Default)]
 pub(crate) struct PageMap {
-    /// A root is its own parent. That of an overflow page is the page that points to it. 0: the page is in none of the trees.
+    /// A root is its own parent. An overflow page's parent is the page that points to it. 0: the page is in no mapped tree.
     parents: Vec<u32>,
     flags: Vec<u8>,
 }
 
 impl PageMap {
-    /// Maps no more than a walk with these written pages needs: interior pages, and the leaves that are written. `roots` must be
-    /// all roots, those of indexes too. Returns `None` if a written page is an overflow page of another leaf.
+    /// Builds a partial map that suffices for a walk with these written pages: interior pages, and the written leaves. `roots` must
+    /// include those of indexes. Returns `None` if a written page is an overflow page of a leaf that was not read.
     pub(crate) fn around(
         pager: &Pager<'_>,
         roots: impl Iterator<Item = u32>,
@@ -83,22 +83,22 @@ impl PageMap {
     }
 }
 
-/// Neighbouring cells of a page, at least one.
+/// A non-empty range of consecutive cells in one page.
 #[derive(Clone)]
 pub(crate) struct Run {
     pub(crate) page: u32,
     pub(crate) cells: Range<u16>,
 }
 
-/// Cells in the order of their tree.
+/// Ranges of cells, in B-tree order.
 pub(crate) type Runs = VecDeque<Run>;
 
-/// One step from the map's state to another. Without [`Walk::commit`] the map stays as it was.
+/// A traversal that compares the page map's state with a new one. The map changes only on [`Walk::commit`].
 pub(crate) struct Walk<'m> {
     map: &'m mut PageMap,
     /// The pages whose flags must be cleared at the end.
     flagged: Vec<u32>,
-    /// The parent of each marked page, and that page. Sorted.
+    /// A sorted list of `(parent, page)` for each marked page.
     marked: Vec<(u32, u32)>,
     /// Each page that was visited in the new state, and its parent there.
     parents: Vec<(u32, u32)>,
@@ -109,9 +109,9 @@ struct Tree<'a> {
     pager: &'a Pager<'a>,
     /// [`IN_OLD`] or [`IN_NEW`].
     state: u8,
-    /// The root of the old tree whose pages this new one may keep.
+    /// The root of the old tree with which this new tree may share unchanged pages.
     old_root: Option<u32>,
-    /// Leaves that are not written enter the map unread. All leaves of a tree have the same depth.
+    /// Whether unwritten leaves are mapped without being read. They are recognized by depth, which all leaves share.
     skips_leaves: bool,
     leaf_depth: Option<usize>,
     runs: Runs,
@@ -131,7 +131,7 @@ impl<'a> Tree<'a> {
 }
 
 impl<'m> Walk<'m> {
-    /// `page_count` is that of the larger state.
+    /// `page_count` is the page count of the larger of the two states.
     pub(crate) fn new(map: &'m mut PageMap, page_count: u32) -> Self {
         let length = map.parents.len().max(page_count as usize + 1);
         map.parents.resize(length, 0);
@@ -144,7 +144,7 @@ impl<'m> Walk<'m> {
         }
     }
 
-    /// Returns the roots of the trees that have a written page.
+    /// Marks the written pages and their ancestors. Returns the roots of the affected trees.
     pub(crate) fn mark(&mut self, written: &[u32]) -> Vec<u32> {
         let mut roots = Vec::new();
         for mut page in written.iter().copied() {
@@ -183,14 +183,14 @@ impl<'m> Walk<'m> {
         Ok(tree.runs)
     }
 
-    /// Returns the cells of an old tree that no new tree has kept.
+    /// Returns the cells of an old tree, except those in pages that a new tree shares.
     pub(crate) fn old_tree(&mut self, pager: &Pager<'_>, root: u32) -> Result<Runs> {
         let mut tree = Tree::new(pager, IN_OLD, None);
         self.visit(&mut tree, root, root, 0)?;
         Ok(tree.runs)
     }
 
-    /// Whether a cell of each state surely hold the same record. It reads no overflow page.
+    /// Whether an old and a new cell certainly hold the same record. It reads no overflow page.
     #[inline]
     pub(crate) fn is_same(&self, one: &Cell<'_>, other: &Cell<'_>) -> bool {
         one == other && !self.has(one.overflow, MARKED)
@@ -263,7 +263,7 @@ impl<'m> Walk<'m> {
         if let [(_, child)] = self.marked[first..end] {
             return self.visit(tree, child, page, depth + 1);
         }
-        // Only the page knows the order of several children.
+        // Several children are marked, so read the page to visit them in key order.
         for child in Node::read(tree.pager, page)?.children() {
             if self.has(child, MARKED) {
                 self.visit(tree, child, page, depth + 1)?;
@@ -281,7 +281,7 @@ impl<'m> Walk<'m> {
             for remaining in (0..cell.overflow_pages()).rev() {
                 self.enter(tree, page, parent)?;
                 if tree.state == IN_NEW {
-                    // The rest of an unmarked chain is as it was, whichever cell has it now.
+                    // The rest of an unmarked overflow chain is unchanged, whichever cell points to it now.
                     let is_kept = self.has(page, OVERFLOW) && !self.has(page, MARKED);
                     self.set(page, NEW_OVERFLOW | if is_kept { KEPT } else { 0 });
                 }

@@ -48,9 +48,9 @@ pub const REGION_DEFAULT: &str = "ENAM";
 pub struct LogBounds {
     /// The size of a segment, which is the unit in which the log is purged.
     pub segment_bytes: u64,
-    /// The entries that are kept for a voter that was away.
+    /// The number of log entries kept for a voter that was offline.
     pub entries_kept: u64,
-    /// The bytes that are kept for a voter that is further behind.
+    /// The bytes of log kept for a voter that is more than `entries_kept` behind.
     pub bytes_kept: u64,
 }
 
@@ -85,11 +85,11 @@ impl Config {
         let mut config = Self::default();
         if let Some(path) = file {
             let mut file = read_file(path)?;
-            // The file is usually in that folder, and both are copied to the node's machine together.
+            // Resolve the credentials folder relative to the configuration file, because the two are usually copied together.
             if let (Some(folder), Some(home)) = (&mut file.credentials, path.parent()) {
                 *folder = home.join(&*folder).components().collect();
             }
-            // A folder replaces a URL, and the reverse, as long as both have this one name.
+            // `archive` can be a folder or a URL. Drop the file's value, so that a flag of either kind replaces it.
             file.archive.take_if(|_| settings.archive.is_some());
             file.apply_to(&mut config);
         }
@@ -127,11 +127,11 @@ impl Config {
         tidemark_host::os::memory_bytes().min(self.memory_bytes.unwrap_or(u64::MAX))
     }
 
-    /// Applies the settings to the sizes that the machine gives.
+    /// Returns the budget's sizes: the defaults for this `machine`, adjusted by the settings.
     pub(crate) fn sizes(&self, machine: Sizes) -> Sizes {
         let spool_bytes = usize::try_from(self.spool_bytes).unwrap_or(usize::MAX);
         Sizes {
-            // There is always room for one answer and one body of the greatest length.
+            // Always leave room for one response and one request body of the maximum size.
             answer_bytes: machine
                 .answer_bytes
                 .max(self.answer().bytes_max.saturating_mul(2)),
@@ -162,7 +162,7 @@ impl Config {
         }
     }
 
-    /// Returns what voters and replicas alike need to hold databases.
+    /// Returns the database settings that voters and replicas share.
     pub(crate) fn databases(&self) -> DatabaseConfig {
         DatabaseConfig {
             engine: self.engine(),
@@ -189,7 +189,7 @@ impl Config {
         }
     }
 
-    /// Returns the folder and the bounds of the spool.
+    /// Returns the folder and the limits for temporary files, such as those of imports and exports.
     pub(crate) fn spool(&self, data: &DiskPath, budget: &Arc<Budget>) -> SpoolConfig {
         let defaults = SpoolConfig::new(data.join(SPOOL));
         let kept = data
@@ -200,7 +200,7 @@ impl Config {
             budget: Arc::clone(budget),
             import_bytes_max: self.import_bytes,
             age_max: self.spool_age,
-            // The converter opens its files by itself, and would leave them readable.
+            // Disable the converter on an encrypted node: it opens its files directly, and would write plaintext.
             converter: self.converter.clone().filter(|_| !self.has_data_key()),
             ..defaults
         }
@@ -216,7 +216,7 @@ impl Config {
         })
     }
 
-    /// Returns the bounds of one answer.
+    /// Returns the row and size limits of one response.
     pub(crate) fn answer(&self) -> AnswerBounds {
         let bytes_max = usize::try_from(self.answer_bytes).expect("validated: at most 1 GiB");
         AnswerBounds {
@@ -246,7 +246,7 @@ pub fn parse(path: &Path, text: &str) -> Result<Settings, ConfigError> {
     })
 }
 
-/// Returns by how much the time of a live query is stretched: 1, unless a test has large answers and a build that is not optimised.
+/// Returns the multiplier for a live query's time limit: 1, unless a test with large results in a debug build raises it.
 fn timeouts_factor() -> u32 {
     fail::fail_point!("server::long_timeouts", |factor: Option<String>| {
         factor.and_then(|it| it.parse().ok()).unwrap_or(1)

@@ -41,9 +41,9 @@ pub struct DataDirectory {
     directory: DiskPath,
     identity: Identity,
     pub(crate) encryption: Option<Encryption>,
-    /// The node's request to stop, once it runs. That ends the writes that wait for room on the disk.
+    /// The node's shutdown token, set once it runs. Cancelling it aborts the writes that wait for free disk space.
     stop: Arc<OnceLock<CancellationToken>>,
-    /// The lock ends with the file handle.
+    /// The locked file. Closing it releases the lock.
     _lock: DiskFile,
 }
 
@@ -54,20 +54,20 @@ pub struct Identity {
     /// The node's id, as sixteen hex digits.
     #[serde(with = "node_id_as_hex")]
     pub node: NodeId,
-    /// A random number, drawn when the directory was created.
+    /// A random number, generated when the directory was created.
     pub incarnation: Incarnation,
     /// Whether the node is a voter or a replica.
     pub role: Role,
-    /// The cluster it belongs to.
+    /// The name of the node's cluster.
     pub cluster: String,
 }
 
 /// Where a new node's id comes from if none is given.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum NewId {
-    /// The node draws one.
+    /// The node generates a random id.
     Random,
-    /// The operator must give one, since the other voters list it.
+    /// The operator must give the id, since the other voters list it.
     Required,
 }
 
@@ -108,7 +108,7 @@ pub enum DataDirectoryError {
         got: String,
         expected: String,
     },
-    /// Its key is missing or wrong, or `node.toml` cannot be read or written.
+    /// The directory's key is missing or wrong, or `node.toml` cannot be read or written.
     #[error(transparent)]
     Unusable(#[from] anyhow::Error),
 }
@@ -225,7 +225,7 @@ impl DataDirectory {
         &self.identity
     }
 
-    /// Lets writes wait for room on a full disk, until `stop` is cancelled.
+    /// Lets writes wait for free space on a full disk, until `stop` is cancelled.
     pub(crate) fn wait_for_room_until(&self, stop: CancellationToken) {
         self.stop.get_or_init(|| stop);
     }
@@ -238,7 +238,7 @@ impl DataDirectory {
     pub(crate) fn write_address(&self, address: SocketAddr) -> Result<(), DataDirectoryError> {
         let path = self.directory.join(LISTEN);
         let line = format!("{address}\n");
-        // The disk may be full.
+        // Skip the write if the address is unchanged, because the disk may be full.
         if path.read_to_string().is_ok_and(|old| old == line) {
             return Ok(());
         }
@@ -251,7 +251,7 @@ impl DataDirectory {
 #[derive(Debug)]
 pub struct IdleDirectory {
     identity: Identity,
-    /// The lock ends with the file handle.
+    /// The locked file. Closing it releases the lock.
     _lock: DiskFile,
 }
 
@@ -443,7 +443,7 @@ mod tests {
         open(directory.path(), Role::Primary, "one").unwrap();
     }
 
-    /// Only the directory itself may say which incarnation it is.
+    /// The incarnation must come from the directory's identity file, and is never made up for an existing one.
     #[test]
     fn identity_without_incarnation_is_an_error_that_names_the_file() {
         let directory = TempDir::new().unwrap();

@@ -13,7 +13,7 @@ use crate::config::{self, Config, Secret};
 use crate::data_directory::Identity;
 use crate::data_directory::encryption::NodeFile;
 
-/// A configuration file, for a node of either role.
+/// Parses a configuration file, and validates it for both roles.
 pub fn configuration(text: &str) {
     let file = Path::new("tidemark.toml");
     match config::parse(file, text) {
@@ -41,7 +41,7 @@ pub fn identity(text: &str) {
     }
 }
 
-/// A file of tokens or of keys, and a wrapped key.
+/// Parses `text` as a token file, as a key file and as a wrapped key.
 pub fn secrets(text: &str) {
     let any = || NodeKeys::parse(&"0".repeat(64)).expect("a key");
     let keys = NodeKeys::parse(text).unwrap_or_else(|_| any());
@@ -51,7 +51,7 @@ pub fn secrets(text: &str) {
     }
 }
 
-/// A primary with its files in `directory`, served on a port of loopback for as long as the process lives.
+/// Starts a primary with its files in `directory`. It serves on a loopback port until the process exits.
 pub fn serve(directory: &Path) -> std::io::Result<SocketAddr> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

@@ -27,7 +27,7 @@ const RUST_LOG: &str = "RUST_LOG";
 /// Silences the consensus library unless a filter names it. It would log each step and each unanswered heartbeat, which fills a
 /// disk. Tidemark logs each failure itself, once and with its cause.
 const LIBRARIES: &str = "openraft=off";
-/// Lines that wait to be written, at most: some megabytes.
+/// The limit on queued log lines. They take a few megabytes.
 const LINES_MAX: usize = 16_384;
 /// The name of the thread that writes the lines.
 const THREAD: &str = "log-lines";
@@ -75,7 +75,7 @@ pub fn start(
             });
             let spans = tracing_opentelemetry::layer()
                 .with_tracer(telemetry.tracer())
-                // Each span would carry its source location and its thread, which are of no use.
+                // Omit each span's source location and thread, which are of no use.
                 .with_location(false)
                 .with_threads(false)
                 .with_tracked_inactivity(false)
@@ -94,13 +94,13 @@ pub fn start(
 
 /// Builds the filter for `text`. A level without a module does not apply to [`LIBRARIES`].
 fn filter(text: &str) -> anyhow::Result<EnvFilter> {
-    // Of two directives for one module the later counts.
+    // The user's directives come last, because the later of two directives for one module wins.
     let directives = targets::with_moved_modules(text);
     let filter = EnvFilter::try_new(format!("{LIBRARIES},{directives}"));
     filter.with_context(|| format!("log filter '{text}'"))
 }
 
-/// Log lines that were dropped, of this process.
+/// Returns the number of log lines that this process dropped.
 pub(crate) fn dropped_lines() -> u64 {
     DROPPED.get().map_or(0, ErrorCounter::dropped_lines) as u64
 }

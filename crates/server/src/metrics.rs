@@ -14,7 +14,7 @@ use tidemark_protocol::env::Clock as _;
 
 use crate::logging;
 
-/// Reads these counters at each scrape. The nodes of a dev cluster share a process, and report the same values.
+/// Reads the process-wide counters at each scrape. The nodes of a dev cluster share a process, and report the same values.
 #[derive(Debug)]
 pub(crate) struct ProcessCollector;
 
@@ -59,7 +59,7 @@ impl Collector for ClockCollector {
     }
 }
 
-/// Reports what a node has and what it uses: its pools, and the memory, file handles and disk beneath them.
+/// Reports a node's resource limits and usage: the budget's pools, memory, file handles and disk space.
 #[derive(Debug)]
 pub(crate) struct ResourceCollector {
     budget: Arc<Budget>,

@@ -11,9 +11,9 @@ use tidemark_encryption::NodeKeys;
 
 use crate::config::Config;
 
-/// The time that a key service has for its answer.
+/// The timeout of the command that prints the keys.
 const COMMAND_WAIT: Duration = Duration::from_secs(60);
-/// No more than this is read of a command's output.
+/// The limit on the bytes read from the key command's output.
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 
 /// Returns the keys that a configuration names, if it names any. Blocks.
@@ -33,7 +33,7 @@ pub(crate) fn of(config: &Config) -> anyhow::Result<Option<NodeKeys>> {
 /// Fails if a key lies in the data directory. There it protects nothing, and the node might encrypt or remove it.
 #[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
 fn check_apart(key: &Path, data: &Path) -> anyhow::Result<()> {
-    // Links may lead into the directory or out of it, so each folder on the way counts, and so does the file's real place.
+    // Symlinks may lead into or out of the data directory, so check the real path of the key and of each parent folder.
     let named = std::path::absolute(key).context("find the current directory")?;
     let folders = named.ancestors().take_while(|it| !it.ends_with(".."));
     let places = Vec::from_iter(folders.filter_map(|it| it.canonicalize().ok()));
@@ -69,7 +69,7 @@ pub(crate) fn parse(content: &[u8]) -> anyhow::Result<NodeKeys> {
     NodeKeys::parse(&tidemark_host::credential_text(content)).map_err(anyhow::Error::msg)
 }
 
-/// The command's errors go to the node's standard error.
+/// Runs a shell command, and parses the keys that it prints. Its standard error goes to the node's.
 fn run(line: &str, wait: Duration) -> anyhow::Result<NodeKeys> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", line]).stdin(Stdio::null());
@@ -78,7 +78,7 @@ fn run(line: &str, wait: Duration) -> anyhow::Result<NodeKeys> {
     std::thread::spawn(move || {
         let (pipe, mut output) = (child.stdout.take().expect("it is piped"), Vec::new());
         let read = pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut output);
-        // Nobody listens after the deadline.
+        // The receiver is gone after the timeout.
         let _ = tell.send(read.and(child.wait()).map(|status| (status, output)));
     });
     let ended = told.recv_timeout(wait).map_err(|_| {

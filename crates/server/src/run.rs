@@ -2,7 +2,7 @@
 //!
 //! 1. The caller binds the listener first, so that a port in use is found before any file is touched.
 //! 2. The [`DataDirectory`] is locked. Certificates and secrets are read, and read again whenever they change.
-//! 3. If the node has a data key, the files that are still plain are encrypted.
+//! 3. If the node has a data key, the files that are still plaintext are encrypted.
 //! 4. The [`Server`] recovers from its files, and then serves.
 
 use std::net::SocketAddr;

@@ -19,13 +19,13 @@ use crate::config::{Config, Secret};
 pub struct Secrets {
     /// The cluster secret and the replica secret.
     pub cluster: ClusterSecret,
-    /// The tokens and keys that admit clients.
+    /// The tokens and keys that authenticate clients.
     pub(crate) clients: Keyring,
     /// The key that mints tokens. It is read only at the start.
     pub(crate) signing_key: Option<Arc<SigningKey>>,
-    /// The apps whose issuers admit end users.
+    /// The apps whose token issuers authenticate end users.
     pub(crate) apps: Apps,
-    /// The one token that is given directly.
+    /// The token that is given as a setting, not in a file.
     token: Option<Secret>,
     files: [Option<File>; 5],
 }

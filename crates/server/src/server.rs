@@ -47,7 +47,7 @@ pub struct Setup<'a> {
     pub address: SocketAddr,
     /// The node's threads, clock, randomness and network.
     pub environment: Environment,
-    /// A simulated node has neither a spool nor an audit trail, since those work outside the environment. It counts no usage.
+    /// Whether the node is simulated. It then has no spool or audit trail, which bypass the environment, and counts no usage.
     pub is_simulated: bool,
 }
 
@@ -152,7 +152,7 @@ impl Server {
             close.cancel();
             std::future::pending::<()>().await;
         };
-        // A voter compares its clock with those of the other voters.
+        // Only a replica follows the machine's clock here. A voter compares its clock with those of the other voters.
         let is_replica = matches!(self.node, RunningNode::Replica(_));
         tokio::select! {
             () = self.clock.follow_machine(), if is_replica => unreachable!("it runs for ever"),
@@ -210,7 +210,7 @@ impl Setup<'_> {
         });
         let archive = config.history_dir.as_ref().filter(|_| !is_rehearsal);
         let archive = archive.map(|folder| self.data().with_path(folder));
-        // Opening a store may already create its folder.
+        // A recovery rehearsal must not open the backup store, because even opening it may create its folder.
         let backup = config
             .backup
             .as_ref()
@@ -380,7 +380,7 @@ impl Setup<'_> {
         ))
     }
 
-    /// Adds the route for children. A replica with tokens and no secret has none, because it would open all data to everybody.
+    /// Adds the route that feeds child replicas. It is left out with client tokens but no node secret, as it would expose all data.
     fn with_children(&self, router: Dispatch, replica: &Replica) -> Dispatch {
         let config = self.config;
         if !(config.has_cluster_secret() || config.has_replica_secret() || config.is_open()) {
@@ -395,7 +395,7 @@ impl Setup<'_> {
 
     /// Returns this node's URL in the list of voters, then the one that it advertises.
     fn own_urls(&self) -> impl Iterator<Item = String> {
-        // A rehearsal may have been given the URLs of a living voter.
+        // Ignore the configured URLs in a recovery rehearsal: they may be those of a running voter.
         let is_rehearsal = tidemark_primary::is_rehearsal(&self.data()).unwrap_or(false);
         let listed = self.config.voters.iter();
         let listed = listed.filter(|voter| voter.node == self.identity.node);

@@ -23,9 +23,9 @@ use tokio::task::spawn_blocking;
 use crate::config::Config;
 use crate::data_directory::Identity;
 
-/// Where a collector takes spans, below its base URL.
+/// The collector's endpoint for spans, relative to its base URL.
 const PATH: &str = "/v1/traces";
-/// Spans that wait to be sent. What comes beyond is dropped.
+/// The limit on queued spans. Further spans are dropped.
 const QUEUE_MAX: usize = 8192;
 /// Spans sent at a time: a few hundred KiB.
 const BATCH_MAX: usize = 1024;

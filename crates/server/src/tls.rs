@@ -1,4 +1,4 @@
-//! A node's certificate, and the authorities that it trusts.
+//! A node's certificate, and the certificate authorities that it trusts.
 
 use std::convert::Infallible;
 

@@ -5,18 +5,18 @@
 //!           history or view ──> catch-up ──────┘
 //! ```
 //!
-//! A database has one *decoder* for each format that is in use. It turns each transaction into an *entry* of encoded changes,
-//! and puts that into a *buffer* which all consumers share. A consumer is only a cursor. If the buffer lacks the entry that
-//! follows it, a *catch-up* makes that from the history, with the same code. So do snapshots and net changes.
-//! A replay of all tables also fills the buffer, because after a restart or a jump all consumers lack the same entries.
+//! A database has one *decoder* for each format that is in use. It turns each transaction into an *entry* of encoded changes, and
+//! puts that into a *buffer* which all consumers share. A consumer is only a cursor. If the buffer lacks the entry that follows it, a
+//! *catch-up* task builds that entry from the history, with the same code. It also builds snapshots and net changes. A replay of all
+//! tables also fills the buffer, because after a restart or a jump all consumers lack the same entries.
 //!
-//! - **No gap, no double.** A consumer takes only an entry whose base is its own position, checksum included. An entry
-//!   depends on its two states alone, so a count within it means the same at every node.
-//! - **Nobody waits for a consumer.** The owner never waits for the decoder, and the decoder never for a consumer. Whatever
-//!   does not fit is dropped, which leaves a gap in the buffer. A jump of the copy leaves one too.
+//! - **No gaps, no duplicates.** A consumer takes only an entry whose base is its own position, checksum included. An entry depends
+//!   on its two states alone, so a count within it means the same at every node.
+//! - **A slow consumer blocks nothing.** The owner connection never waits for the decoder, and the decoder never for a consumer.
+//!   Whatever does not fit is dropped, which leaves a gap in the buffer. A jump of the copy leaves one too.
 //! - **No view is held while a consumer reads.** Large entries and snapshots are written to a file first. That file has no
 //!   name, so a crash leaves nothing behind.
-//! - **What this node cannot serve is forwarded.** Only the leader says that a cursor is too old.
+//! - **What this node cannot serve is forwarded.** Only the leader rejects a cursor as too old.
 
 mod buffer;
 mod catch_up;
@@ -53,14 +53,14 @@ use self::context::{Context, Stop};
 use self::past::Past;
 use crate::Copies;
 
-/// The streams of changes of one node. Dropping it ends them.
+/// The change streams of one node. Dropping this value ends them.
 #[derive(Debug)]
 pub struct Changes {
     context: Arc<Context>,
 }
 
 impl Changes {
-    /// A replica has no `past`. Nothing runs until the first stream opens.
+    /// `past` gives access to the history, and is `None` on a replica. Nothing runs until the first stream opens.
     pub fn new(
         copies: Arc<dyn Copies>,
         past: Option<Arc<dyn Past>>,
@@ -86,7 +86,7 @@ impl Drop for Changes {
 impl ChangeSource for Changes {
     async fn open(&self, database: DatabaseId, request: ChangesRequest) -> Result<Opened, Failure> {
         request.validate()?;
-        // The first item shows whether the cursor can be served, while a failure can still have its HTTP status.
+        // Fetch the first item now, so that a cursor that cannot be served fails before the HTTP status is sent.
         let opened = async {
             let mut consumer = Consumer::open(&self.context, database, request).await?;
             Ok((consumer.next().await?, consumer))
@@ -99,7 +99,7 @@ impl ChangeSource for Changes {
     }
 }
 
-/// Keeps a consumer's unfinished call, which makes [`ChangeStream::next`] safe to cancel.
+/// Wraps a consumer and keeps its pending future, which makes [`ChangeStream::next`] cancel-safe.
 #[derive(derive_more::Debug)]
 #[debug("Stream")]
 struct Stream(BoxStream<'static, Result<Item, Failure>>);

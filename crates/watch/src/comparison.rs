@@ -1,6 +1,6 @@
 //! Compares the present state of a database with a past one, for the preview of a restore.
 //!
-//! The hashes of both states say which pages differ, and [`tidemark_rows::compare`] counts the rows in those.
+//! The hashes of both states show which pages differ, and [`tidemark_rows::compare`] counts the rows in those.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -27,8 +27,8 @@ pub enum CompareError {
     Decode(#[from] tidemark_rows::Error),
 }
 
-/// Returns the position of `present`, and what differs there from `past`, whose pages have these hashes.
-/// It fails when the deadline passes or `is_wanted` says no.
+/// Returns the position of `present`, and what differs there from `past`, whose pages have these hashes. It fails when the deadline
+/// passes or `is_wanted` returns false.
 pub fn differences(
     present: &Arc<Database>,
     (past, past_hashes): (&Arc<Database>, &[u64]),
@@ -62,7 +62,7 @@ struct State<'a> {
     memory: Pool,
     deadline: Instant,
     is_wanted: &'a dyn Fn() -> bool,
-    /// Why a read failed. The comparison only learns that it did.
+    /// The cause of a failed read, saved here because `compare` only gets a generic error.
     error: &'a Cell<Option<ReadError>>,
 }
 
@@ -118,7 +118,7 @@ impl ResultSink for Values<'_> {
     }
 
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        // A sink can only stop a read by a bound.
+        // A sink can abort a read only with a limit error, so cancellation uses one.
         (self.is_wanted)()
             .then_some(())
             .ok_or(AnswerLimit::Rows { max: 0 })

@@ -1,4 +1,4 @@
-//! What this crate needs of a voter or a replica.
+//! The interface through which this crate reads the databases of a voter or a replica.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use tidemark_protocol::{
 /// A node's copies of databases. Its methods take UUIDs.
 #[async_trait]
 pub trait Copies: Send + Sync + 'static {
-    /// Returns the listeners that all copies tell of their transactions.
+    /// Returns the listeners that the node's copies notify of each applied transaction.
     fn listeners(&self) -> &Arc<Listeners>;
 
-    /// Looks up in memory the copy that answers the reads of a database. This keeps a copy on demand, but wakes none.
+    /// Looks up a database's local copy in memory. This keeps an on-demand copy from eviction, but opens no files.
     fn find(&self, database: DatabaseId) -> Option<CopyInfo>;
 
     fn name_of(&self, database: DatabaseId) -> Option<String>;
 
-    /// Opens the copy if it sleeps. Returns `None` if it cannot be read now, which may pass.
+    /// Opens the local copy if it is closed. Returns `None` if it cannot be read now, which may be temporary.
     async fn open(&self, database: DatabaseId) -> Option<OpenCopy>;
 
     /// Runs an ordinary request: see [`tidemark_protocol::Sql::execute`].
     async fn read(&self, request: Execute) -> Result<Executed, Failure>;
 }
 
-/// What a node knows of one copy.
+/// The status of the local copy of a database.
 #[derive(Clone, Debug)]
 pub struct CopyInfo {
     /// The local id. It changes when the database moves.
@@ -51,7 +51,7 @@ impl CopyInfo {
         Bookmark::issue_local(&self.key, self.id, position)
     }
 
-    /// Returns the copy's position, if that plainly meets the contract.
+    /// Returns the copy's position, if it meets the read contract without waiting or further checks.
     fn meets(&self, contract: &Contract) -> Option<Position> {
         let position = self.position.filter(|at| at.seq.0 > 0)?;
         let is_met = match contract.read {
@@ -66,7 +66,7 @@ impl CopyInfo {
     }
 }
 
-/// An open copy. It neither sleeps nor is replaced meanwhile, so hold this briefly, but longer than any view of it.
+/// A handle that keeps a local copy from being closed or replaced. Hold it briefly, but longer than any view of the copy.
 #[derive(Clone, Debug, derive_more::Deref)]
 pub struct OpenCopy {
     #[deref]
@@ -75,7 +75,7 @@ pub struct OpenCopy {
 }
 
 impl OpenCopy {
-    /// The node learns from `guard` that the database is in use.
+    /// `guard` marks the database as in use until the last clone is dropped.
     pub fn new(database: Arc<Database>, guard: Arc<dyn Any + Send + Sync>) -> Self {
         Self {
             database,
@@ -84,7 +84,7 @@ impl OpenCopy {
     }
 }
 
-/// Which states a read accepts. It names no past state.
+/// The consistency requirements of a read. They never request a past state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Contract {
     pub(crate) read: ReadContract,
@@ -93,10 +93,10 @@ pub(crate) struct Contract {
     pub(crate) deadline: Duration,
 }
 
-/// Whether a node's own copy meets a contract.
+/// Whether the local copy meets a read's consistency requirements, or the read must be forwarded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Admitted {
-    /// The copy has reached this position, which meets it. So does every later one.
+    /// The copy has reached this position, which meets the requirements. So does every later one.
     At(Position, Delivered),
     Forward(Why),
 }

@@ -1,10 +1,10 @@
-//! When a subscriber is owed a heartbeat.
+//! Schedules the heartbeats of subscribers.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Heartbeats leave at so many moments within their interval.
+/// The number of time slots per interval to which heartbeats are rounded.
 const STEPS: u32 = 15;
 
 /// Rounds the times of heartbeats down, so that idle subscribers wake together.

@@ -1,4 +1,4 @@
-//! Tells clients what changes in a database: streams of rows, and watched queries.
+//! Notifies clients of changes in a database, through change streams and watched queries.
 
 pub mod changes;
 mod comparison;

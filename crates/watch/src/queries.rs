@@ -1,15 +1,15 @@
 //! Watched queries: one table of answers serves reads with an ETag, long polls and live queries.
 //!
-//! An answer depends on the pages that its query read. Pages decide when the query runs again, and the ETag decides whether a
-//! client is told.
+//! An answer depends on the pages that its query read. Pages decide when the query runs again, and the ETag decides whether a client
+//! is notified.
 //!
-//! 1. The first request for a database adds a listener and a task ([`database`]). Both end when no answer is kept any more.
-//! 2. A query runs on a view, which reports its pages ([`run`]). The [`table`] keeps the answer, and the states in which it is true.
-//! 3. Before readers see a write, the listener ends the answers that depend on its pages ([`written`]). If it finds none, it wakes
-//!    no task.
-//! 4. A [`read`] takes a kept answer that meets its contract. Otherwise equal reads share one run.
-//! 5. A [`round`] runs the live queries that were hit, all on one view, and then shows their answers at once.
-//! 6. A [`socket`] compares the shown ETags with those that it has sent. So a slow client has no queue.
+//! 1. The first request for a database adds a listener and a task ([`database`]). Both end when no answer is cached any more.
+//! 2. A query runs on a view, which reports its pages ([`run`]). The [`table`] caches the answer, with the positions at which it is valid.
+//! 3. Before readers see a write, the listener invalidates the answers that depend on its pages ([`written`]). If it finds none, it
+//!    wakes no task.
+//! 4. A [`read`] takes a cached answer that meets its contract. Otherwise identical reads share one run.
+//! 5. A [`round`] runs the live queries that were invalidated, all on one view, and then publishes their answers atomically.
+//! 6. A [`socket`] compares the published ETags with those that it has sent. So a slow client has no queue.
 
 mod database;
 mod metrics;
@@ -46,31 +46,31 @@ use crate::heartbeats::Heartbeats;
 /// The limits of a node's watched queries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueriesConfig {
-    /// The size of the largest body.
+    /// The size limit of one query's result.
     pub answer_bytes_max: usize,
-    /// The most watches of one socket.
+    /// The most queries that one socket may watch.
     pub socket_watches_max: usize,
-    /// The size of all answers of one socket. One message may have to carry them.
+    /// The total size limit of one socket's results. One message may have to carry them all.
     pub socket_bytes_max: usize,
     /// An answer without a subscriber is dropped when no request has used it for this long.
     pub cached_idle_max: Duration,
-    /// A query that reads more pages depends on every write.
+    /// The most pages tracked per query. A query that reads more is invalidated by every write.
     pub pages_max: usize,
-    /// The most written pages that a database remembers for the queries that are running.
+    /// The most recently written pages tracked per database, to validate the results of queries that are still running.
     pub recent_pages_max: usize,
-    /// A live query that takes more processor time needs an interval.
+    /// The CPU time limit of a live query. A slower query must be watched with a polling interval.
     pub live_run_max: Duration,
-    /// The shortest interval.
+    /// The shortest polling interval of a watch.
     pub every_min: Duration,
-    /// After this time a round lets other databases run. Zero makes each query a turn.
+    /// The time slice after which a round of live queries yields to other databases. Zero yields after each query.
     pub turn: Duration,
     /// The longest wait of a long poll.
     pub long_poll: Duration,
-    /// The longest silence on a socket.
+    /// The longest time between two messages on a socket.
     pub heartbeat: Duration,
-    /// Subscribers are told when rounds have not shown a write for this long.
+    /// Subscribers are notified when the live queries lag behind the writes by more than this.
     pub lag_max: Duration,
-    /// How often a database with subscribers checks that its copy is still here and fed.
+    /// How often a database with subscribers checks that its local copy still exists and is not stale.
     pub check_every: Duration,
 }
 
@@ -99,15 +99,15 @@ impl Default for QueriesConfig {
 #[debug("Queries")]
 pub struct Queries(Arc<Shared>);
 
-/// What the databases of a node share.
+/// The state shared by all watched databases of a node.
 struct Shared {
     copies: Arc<dyn Copies>,
     threads: Arc<dyn Threads>,
     config: QueriesConfig,
     metrics: Arc<Metrics>,
-    /// It is fair, so rounds take turns.
+    /// Permits for running rounds of live queries. The pool is fair, so databases take turns.
     turns: WaitingPool,
-    /// The key is the local id.
+    /// The databases that have watched queries.
     databases: RwLock<BTreeMap<LocalId, Arc<WatchedDatabase>>>,
     heartbeats: Heartbeats,
 }
@@ -140,7 +140,7 @@ impl QuerySource for Queries {
 
     fn subscribe(&self, database: DatabaseId, form: ValueForm) -> Option<Box<dyn Subscription>> {
         let copy = self.0.copies.find(database)?;
-        // A copy has its name before its content arrives.
+        // A database is listed before its content arrives. Until then, leave the subscription to the leader.
         let has_content = copy.position.is_some_and(|at| at.seq > Seq::ZERO);
         if !has_content && !copy.leads {
             return None;

@@ -21,7 +21,7 @@ use crate::{Copies, CopyInfo, OpenCopy};
 
 pub(crate) struct TestNode {
     pub(crate) id: DatabaseId,
-    /// What [`Copies::find`] says. Without a position, it says that of the database.
+    /// The result of [`Copies::find`]. A missing position is filled in from the database.
     pub(crate) info: Mutex<Option<CopyInfo>>,
     pub(crate) opened: Mutex<Option<Opened>>,
     pub(crate) directory: TempDir,
@@ -80,7 +80,7 @@ impl TestNode {
         self.bookmark()
     }
 
-    /// Closes the files, and opens them with transactions of which no listener has heard.
+    /// Reopens the files, and commits `sql` without notifying any listener.
     pub(crate) fn jump(&self, sql: &[&str]) -> Vec<Transaction> {
         let mut slot = self.opened.lock();
         if let Some(mut old) = slot.take() {

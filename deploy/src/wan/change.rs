@@ -1,4 +1,4 @@
-//! What is asked of a link, or of all links of a region.
+//! A request to change a link, or all links of a region.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -11,20 +11,20 @@ use crate::link::{Direction, Link};
 /// Longest delay and jitter.
 pub(super) const DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// What is to be different. `C` says what is cut: [`LinkCut`] or [`RegionCut`].
+/// The settings to change. `C` describes the cut: [`LinkCut`] or [`RegionCut`].
 #[derive(Clone, Copy, PartialEq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Change<C> {
     /// One-way delay.
     #[serde(default)]
     pub delay_ms: Option<f64>,
-    /// Up to this much more.
+    /// The maximum random extra delay.
     #[serde(default)]
     pub jitter_ms: Option<f64>,
-    /// Bytes per second and direction; `null`: as fast as the machine.
+    /// The bandwidth in each direction. `null`: unlimited.
     #[serde(default, deserialize_with = "given")]
     pub bytes_per_second: Option<Option<NonZeroU64>>,
-    /// What is cut from now on; the rest is open.
+    /// The directions to cut. The other directions are opened.
     #[serde(default = "Option::default")]
     pub cut: Option<C>,
 }
@@ -33,14 +33,14 @@ pub struct Change<C> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LinkCut {
-    /// Both are open.
+    /// Both directions are open.
     #[default]
     None,
-    /// From the side that connects.
+    /// Traffic to the target is blocked.
     ToTarget,
-    /// From the target back.
+    /// Traffic from the target is blocked.
     FromTarget,
-    /// Neither is open.
+    /// Both directions are blocked.
     Both,
 }
 
@@ -48,14 +48,14 @@ pub enum LinkCut {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RegionCut {
-    /// It is reached and reaches others.
+    /// Both directions are open.
     #[default]
     None,
-    /// Nothing comes in; what it says still goes out.
+    /// Traffic into the region is blocked. Outbound traffic still passes.
     In,
-    /// Nothing goes out; it still hears the others.
+    /// Traffic out of the region is blocked. Inbound traffic still passes.
     Out,
-    /// It is alone.
+    /// The region is isolated.
     Both,
 }
 
@@ -66,33 +66,33 @@ pub enum ChangeError {
     /// There is no such link.
     #[error("there is no link '{name}'")]
     NoLink {
-        /// What was asked for.
+        /// The requested name.
         name: String,
     },
-    /// No link starts or ends there.
+    /// No link starts or ends in the region.
     #[error("no link joins region {region}")]
     NoRegion {
-        /// What was asked for.
+        /// The requested region.
         region: Region,
     },
-    /// The region's name cannot be one.
+    /// The region's name is invalid.
     #[error(transparent)]
     Region(#[from] tidemark_protocol::id::RegionError),
-    /// The body is not a change.
+    /// The request body is not valid JSON for a change.
     #[error("the change cannot be understood")]
     Body(#[from] serde_json::Error),
-    /// No way is that long, or that short.
+    /// A delay or jitter is negative or exceeds the limit.
     #[error("{field} is {got}, expected 0 to {max}", max = DELAY_MAX.as_millis())]
     OutOfRange {
-        /// Which value.
+        /// The name of the field.
         field: &'static str,
-        /// What was given.
+        /// The requested value.
         got: f64,
     },
 }
 
 impl<C> Change<C> {
-    /// What a link that was like `base` is like then.
+    /// Returns `base` with this change applied.
     pub(super) fn over(&self, base: Link) -> Result<Link, ChangeError> {
         let time = |field, given: Option<f64>, otherwise| match given {
             None => Ok(otherwise),
@@ -110,7 +110,7 @@ impl<C> Change<C> {
 }
 
 impl Change<RegionCut> {
-    /// The same for one of the region's links, which starts there or ends there.
+    /// Converts a region's change into the change for one of its links. `starts_there`: the link starts in the region.
     pub(super) fn of_link(&self, starts_there: bool) -> Change<LinkCut> {
         let Self {
             delay_ms,
@@ -157,7 +157,7 @@ impl LinkCut {
     }
 }
 
-/// Tells `null` from nothing at all.
+/// Distinguishes an explicit `null` from a missing field.
 fn given<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<NonZeroU64>>, D::Error> {
     Option::deserialize(from).map(Some)
 }

@@ -1,4 +1,4 @@
-//! Which links there are: a TOML file. `deploy/wan.toml` is one.
+//! The TOML file that lists the links. `deploy/wan.toml` is an example.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -16,17 +16,17 @@ use crate::link::Link;
 /// Longest name of a link, in bytes.
 const NAME_LENGTH_MAX: usize = 64;
 
-/// All links, and what holds for those that do not say otherwise.
+/// All links, and their default settings.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct WanConfig {
     /// Makes the jitter repeatable.
     #[serde(default)]
     pub seed: u64,
-    /// Up to this much is added to each delay, anew for each chunk of bytes.
+    /// The default for the maximum extra delay, which is chosen at random for each chunk of bytes.
     #[serde(default, deserialize_with = "period")]
     pub jitter: Option<Duration>,
-    /// Bytes per second and direction. Nothing: as fast as the machine.
+    /// The default bandwidth in each direction. `None`: unlimited.
     #[serde(default)]
     pub bytes_per_second: Option<NonZeroU64>,
     /// The links.
@@ -34,11 +34,11 @@ pub struct WanConfig {
     pub links: Vec<LinkConfig>,
 }
 
-/// One way between two regions.
+/// The configuration of one link between two regions.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct LinkConfig {
-    /// What it is called.
+    /// The link's name.
     pub name: String,
     /// The region of the side that connects.
     pub from: Region,
@@ -48,13 +48,13 @@ pub struct LinkConfig {
     pub listen: String,
     /// `HOST:PORT`. A name is looked up for each connection.
     pub target: String,
-    /// One-way delay. Nothing: by the [distance](crate::distance) of the regions.
+    /// One-way delay. The default comes from the [distance](crate::distance) of the regions.
     #[serde(default, deserialize_with = "period")]
     pub delay: Option<Duration>,
-    /// Instead of that of all links.
+    /// Overrides the default jitter for this link.
     #[serde(default, deserialize_with = "period")]
     pub jitter: Option<Duration>,
-    /// Instead of that of all links.
+    /// Overrides the default bandwidth for this link.
     #[serde(default)]
     pub bytes_per_second: Option<NonZeroU64>,
 }
@@ -74,7 +74,7 @@ impl WanConfig {
         Ok(toml::from_str(text).map_err(Box::new)?)
     }
 
-    /// What each link is like, in the order of the links.
+    /// Validates the configuration, and returns each link's effective settings, in order.
     pub(super) fn validate(&self) -> Result<Vec<Link>, WanError> {
         if self.links.is_empty() {
             return Err(WanError::Empty);

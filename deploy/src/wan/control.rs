@@ -1,11 +1,11 @@
-//! The HTTP face of a [`Wan`].
+//! The HTTP API of a [`Wan`].
 //!
 //! | request | answer |
 //! |---|---|
 //! | `GET /links` | all links |
 //! | `GET /links/NAME` | one |
 //! | `PATCH /links/NAME` | changes what the body names: `{"delay_ms": 400, "cut": "to-target"}` |
-//! | `PUT /links/NAME` | as the file has it, but for what the body names; `{}` heals and restores |
+//! | `PUT /links/NAME` | resets to the file's settings, then applies the body; `{}` heals and restores |
 //! | `PATCH /regions/REGION`, `PUT` | the same for all links of a region; `cut` is `in`, `out`, `both`, `none` |
 //! | `GET /health`, `/ready` | 200 while the process lives |
 
@@ -23,10 +23,10 @@ use tidemark_protocol::Region;
 
 use super::{Change, ChangeError, LinkState, Wan};
 
-/// Bytes of a change at most.
+/// The size limit of a request body.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
-/// The routes.
+/// Returns the routes of the HTTP API.
 pub fn control(wan: Arc<Wan>) -> Router {
     Router::new()
         .route("/health", get(|| async { "ok" }))

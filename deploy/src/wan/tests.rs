@@ -1,4 +1,4 @@
-//! The service between real sockets: what its HTTP face says is what bytes undergo.
+//! Tests the WAN emulator on real sockets: traffic must behave as its HTTP API reports.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use super::*;
 const SOON: Duration = Duration::from_secs(10);
 /// Time in which something that must not happen would have happened.
 const A_WHILE: Duration = Duration::from_millis(200);
-/// The list that the containers run with.
+/// The link configuration that the containers use.
 const SHIPPED: &str = include_str!("../../wan.toml");
 
 fn config(text: &str) -> WanConfig {
     WanConfig::parse(text).unwrap()
 }
 
-/// Why this list of links is refused.
+/// Returns the error with which this link configuration is rejected.
 async fn refusal(text: &str) -> String {
     let config = match WanConfig::parse(text) {
         Ok(config) => config,
@@ -29,7 +29,7 @@ async fn refusal(text: &str) -> String {
     Wan::start(config).await.unwrap_err().to_string()
 }
 
-/// Two links to an echo, and their HTTP face.
+/// Two links to an echo server, and their HTTP API.
 struct Service {
     wan: Arc<Wan>,
     url: String,
@@ -48,7 +48,7 @@ impl Service {
                 });
             }
         });
-        // A name, as containers have it, not an address.
+        // Use a host name instead of an IP address, as containers do.
         let target = format!("localhost:{}", target.port());
         let wan = Wan::start(config(&format!(
             "[[link]]\nname = 'there'\nfrom = 'WEUR'\nto = 'ENAM'\ndelay = '20ms'\n\
@@ -85,7 +85,7 @@ impl Service {
     }
 }
 
-/// The time a byte takes there and back.
+/// Measures the round-trip time of one byte.
 async fn round_trip(way: &mut TcpStream) -> Duration {
     let sent = Instant::now();
     way.write_all(b"x").await.unwrap();
@@ -135,7 +135,7 @@ async fn region_is_cut_on_one_side_and_healed() {
         round_trip(way).await;
     }
 
-    // What leaves Europe leaves by either link, whichever side made the connection.
+    // Cutting a region's outbound traffic affects both links, whichever side opened the connection.
     let (status, states) = service
         .ask("PATCH", "/regions/weur", r#"{"cut":"out"}"#)
         .await;

@@ -1,4 +1,4 @@
-//! The limiter before the routes of an axum router.
+//! The limiter as axum middleware.
 
 use axum::extract::{Request, State};
 use axum::http::header::RETRY_AFTER;
@@ -13,7 +13,7 @@ pub const API_KEY: &str = "x-api-key";
 /// Header that says how many more requests would be served now.
 pub const LEFT: &str = "x-ratelimit-remaining";
 
-/// Serves what the limiter lets in, and tells the others when to come back.
+/// Serves admitted requests, and rejects the others with 429 and `Retry-After`.
 ///
 /// ```no_run
 /// # use axum::{Router, middleware, routing::get};
@@ -24,8 +24,7 @@ pub const LEFT: &str = "x-ratelimit-remaining";
 /// # }
 /// ```
 ///
-/// Where there is no verdict in time it serves nothing: a limit that an outage lifts is none. Whoever would rather
-/// serve too much than too little turns that arm around.
+/// It fails closed on an error or timeout, so that an outage does not lift the limit. To fail open, change the `Err` arm.
 pub async fn limit(State(limiter): State<Limiter>, request: Request, next: Next) -> Response {
     let key = request.headers().get(API_KEY);
     let Some(key) = key.and_then(|key| key.to_str().ok()) else {
@@ -38,7 +37,7 @@ pub async fn limit(State(limiter): State<Limiter>, request: Request, next: Next)
             response
         }
         Ok(Verdict::Refused { retry_after }) => {
-            // Whole seconds are all that the header knows. Rounded up: earlier would be in vain.
+            // `Retry-After` takes whole seconds. Round up, because an earlier retry would be rejected.
             let seconds = retry_after.as_millis().div_ceil(1000).max(1);
             let headers = [(RETRY_AFTER, seconds.to_string())];
             (StatusCode::TOO_MANY_REQUESTS, headers, "too many requests").into_response()

@@ -1,24 +1,23 @@
-//! A rate limiter for the whole world: at most so many requests per key in any window of time, wherever they arrive.
+//! A global rate limiter: at most N requests per key in any window of time, wherever they arrive.
 //!
-//! Each request that is let in is a row, and letting one in is a transaction:
+//! Each admitted request is a row, inserted by one transaction:
 //!
 //! ```text
 //! count the key's rows in the window ── fewer than the limit ──▶ insert one: admitted
 //!                                    └─ as many ───────────────▶ insert nothing: refused
 //! ```
 //!
-//! All transactions of a database run one after the other at its primary, so no two callers see the same last free
-//! place, and no lock, lease or second system is needed. The price is a trip to the primary for every request that
-//! asks; the README has it per region, beside what limiters that count by themselves would give.
+//! All transactions of a database run one after the other at its primary, so no two callers see the same last free slot, and no lock,
+//! lease or second system is needed. The price is a trip to the primary for every request; the README lists it per region, and
+//! compares it with limiters that count locally.
 //!
-//! With [`Limiter::per_key`] each key has a database of its own, which begins in the region that first saw the key and moves
-//! after its user. That trip is then a short one.
+//! With [`Limiter::per_key`] each key has a database of its own, which begins in the region that first saw the key and follows its
+//! user. That trip is then a short one.
 //!
-//! - **Once.** The client sends a request again under the same id when contact was lost; it takes one place.
-//! - **Refusals write nothing.** A flood of them fills neither the log nor the way to the replicas.
-//! - **One clock.** The primary's, unless one is handed in. Windows are not aligned to minutes: *any* window holds
-//!   at most the limit.
-//! - **No keys in the database.** It holds their SHA-256: whoever reads a copy of it can use none.
+//! - **Counted once.** After lost contact the client retries under the same id, so a request takes only one slot.
+//! - **Refusals write nothing.** A burst of them adds nothing to the log or to replication traffic.
+//! - **One clock.** The primary's, unless one is supplied. Windows are not aligned to minutes: *any* window holds at most the limit.
+//! - **No keys in the database.** It holds their SHA-256, so a leaked copy reveals no usable key.
 
 mod layer;
 mod placement;
@@ -39,8 +38,8 @@ CREATE TABLE IF NOT EXISTS taken (id INTEGER PRIMARY KEY, key BLOB NOT NULL, at 
 CREATE INDEX IF NOT EXISTS taken_by_key ON taken (key, at);
 CREATE INDEX IF NOT EXISTS taken_by_time ON taken (at);";
 const TAKE: &str = include_str!("take.sql");
-/// Each request that is let in takes up to ten rows away that no window needs, of whatever key: keys that never come
-/// back leave nothing behind. Two windows old, as a primary's clock may be behind that of the one before it.
+/// Each admitted request deletes up to ten expired rows of any key, so unused keys leave nothing behind. Rows expire only after two
+/// windows, because a new primary's clock may be behind the previous primary's.
 const SWEEP: &str = "
 DELETE FROM taken WHERE changes() > 0 AND id IN (
   SELECT id FROM taken
@@ -49,7 +48,7 @@ DELETE FROM taken WHERE changes() > 0 AND id IN (
 )";
 const REPORT: &str = include_str!("report.sql");
 
-/// Milliseconds of some clock.
+/// Returns the current time in milliseconds.
 pub type Clock = dyn Fn() -> i64 + Send + Sync;
 
 /// Limits the requests of each key. Cheap to clone.
@@ -69,26 +68,25 @@ enum Store {
     PerKey(PerKey),
 }
 
-/// What became of a request.
+/// The limiter's decision on a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It may be served.
+    /// The request may be served.
     Admitted {
-        /// When it counts, in milliseconds of the clock.
+        /// The time at which the request was counted, in milliseconds.
         at_ms: i64,
-        /// How many more would be, now.
+        /// How many more requests would be admitted now.
         left: u32,
     },
-    /// It may not.
+    /// The request exceeds the limit.
     Refused {
-        /// When the next place is free.
+        /// The time until the next slot is free.
         retry_after: Duration,
     },
 }
 
 impl Limiter {
-    /// A limiter of so many requests in any window of this length, whose rows are in the database of this name. Makes
-    /// what is not there.
+    /// Opens a limiter that admits `requests` per key in any `window`. Creates `database` and its table if they are missing.
     pub async fn open(
         client: &Client,
         database: &str,
@@ -128,7 +126,7 @@ impl Limiter {
         }
     }
 
-    /// How long a verdict may take, retries included. Default 2 s. Making the database of a new key comes on top.
+    /// The timeout of a decision, including retries but not the creation of a new key's database. Default 2 s.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
@@ -142,9 +140,9 @@ impl Limiter {
         self
     }
 
-    /// Asks for a place for a request of `key`.
+    /// Tries to take a slot for a request of `key`.
     ///
-    /// An error says that there is no verdict; the request may have taken a place all the same.
+    /// After an error, the request may still have taken a slot.
     pub async fn take(&self, key: &str) -> Result<Verdict, Error> {
         let digest = Sha256::digest(key);
         let key = Value::from(digest.to_vec());

@@ -1,4 +1,4 @@
-//! A service that answers each key at most so often, as a program: one instance per region, beside its region's node.
+//! A service that is rate-limited per API key. Run one instance in each region, next to that region's node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use rate_limiter::Limiter;
 use tidemark_client::Client;
 use tokio::net::TcpListener;
 
-/// The name of the one database, or how the names of all begin.
+/// The name of the shared database, or the name prefix of the per-key databases.
 const NAME: &str = "rate-limits";
 
 /// A service that answers each API key at most so often, in all regions together

@@ -1,7 +1,7 @@
 //! Keeps each key's database in the region of its user.
 //!
-//! The database counts how many admitted requests in a row came from one region. The limiter that completes a long enough row
-//! asks for the move. So limiters share no state but the database, and a key that is used everywhere stays where it is.
+//! The database counts how many admitted requests in a row came from one region. The limiter that completes a long enough streak
+//! requests the move. So limiters share no state but the database, and a key that is used everywhere stays where it is.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ pub const MOVE_AFTER: u64 = 16;
 
 const SCHEMA: &str = "
 CREATE TABLE IF NOT EXISTS streak (id INTEGER PRIMARY KEY, region TEXT NOT NULL, requests INTEGER NOT NULL) STRICT;";
-/// Follows `take.sql`, and changes a row only if that did.
+/// Updates the streak. Runs right after `take.sql`, and only has an effect if that admitted the request.
 const COUNT: &str = "
 INSERT INTO streak SELECT 1, ?1, 1 WHERE changes() > 0
 ON CONFLICT DO UPDATE SET requests = iif(region = ?1, requests + 1, 1), region = ?1
@@ -23,7 +23,7 @@ RETURNING requests";
 pub(crate) struct PerKey {
     pub(crate) client: Client,
     pub(crate) prefix: String,
-    /// In capitals, as the nodes write it.
+    /// In upper case, as the nodes report regions.
     pub(crate) region: String,
 }
 
@@ -52,7 +52,7 @@ impl PerKey {
                 ) =>
             {
                 let new = NewDatabase::named(&name).location_hint(&self.region);
-                // Only the leader ever reads it.
+                // No replication: only the leader ever reads this database.
                 crate::create(&self.client, new.replicated(false)).await?;
                 database.exec([crate::SCHEMA, SCHEMA].concat()).await?;
                 batch().await?
@@ -68,10 +68,10 @@ impl PerKey {
             .typed::<u64>()?;
         let streak = counted.rows.first().copied().unwrap_or(0);
         let is_far = counted.meta.served_by_region.as_ref() != Some(&self.region);
-        // This region may have no cell, so a refused move is asked for ever more rarely.
+        // The move fails if this region has no cell, so back off exponentially.
         if is_far && streak >= MOVE_AFTER && streak.is_power_of_two() {
             let Self { client, region, .. } = self.clone();
-            // No verdict waits for the move, or depends on it.
+            // Move in the background: the request does not depend on it.
             tokio::spawn(async move { client.move_database(&name, region).await });
         }
         Ok(answers)

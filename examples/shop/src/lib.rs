@@ -7,9 +7,9 @@
 //! To be read in this order:
 //!
 //! 1. `visit`: the cookie. A middleware of thirty lines is all that a web framework needs.
-//! 2. `store`: the SQL. An order is one transaction, counts once, and never sells what is not there.
-//! 3. This file: the routes. They know neither of bookmarks nor of replicas.
-//! 4. `problem`: what a customer is told when something fails, or when nobody knows whether it did.
+//! 2. `store`: the SQL. An order is one transaction, is idempotent, and never oversells.
+//! 3. This file: the routes. They never deal with bookmarks or replicas.
+//! 4. `problem`: the error pages, including the one for an unknown outcome.
 
 mod page;
 mod problem;
@@ -37,7 +37,7 @@ pub struct Shop {
 }
 
 impl Shop {
-    /// Opens the shop whose database has this name. Makes it, with its goods, if it is not there.
+    /// Opens the shop in `database`. Creates the database and its products if they are missing.
     pub async fn open(client: &Client, database: &str) -> Result<Self, Error> {
         store::prepare(client, database).await?;
         Ok(Self {
@@ -45,7 +45,7 @@ impl Shop {
         })
     }
 
-    /// Its pages.
+    /// Returns the shop's routes.
     pub fn router(self) -> Router {
         Router::new()
             .route("/", get(products))
@@ -63,7 +63,7 @@ async fn products(Extension(visit): Extension<Visit>) -> Result<Markup, Problem>
 }
 
 async fn cart(Extension(visit): Extension<Visit>) -> Result<Markup, Problem> {
-    // The order's id is made when the form is shown, not when it is sent: sent twice, it is one order.
+    // Generate the order id when the form is shown, so that submitting it twice places one order.
     let order = Uuid::new_v4();
     Ok(page::cart(&store::cart(&visit).await?, order))
 }
@@ -102,10 +102,10 @@ async fn place_order(
 ) -> Result<Redirect, Problem> {
     match store::place_order(&visit, order).await {
         Ok(()) => {}
-        // Sent again when the primary no longer remembers the first time, which emptied the cart.
+        // A resubmission after the request id expired at the primary. The first submission emptied the cart.
         Err(OrderError::EmptyCart | OrderError::Placed)
             if store::is_placed(&visit, order).await? => {}
-        // The number of somebody else's order. Nobody gets one but by making it up.
+        // The id belongs to another customer's order, so it was forged.
         Err(OrderError::Placed) => return Err(Problem::NoOrder),
         Err(OrderError::EmptyCart) => return Err(Problem::EmptyCart),
         Err(OrderError::OutOfStock) => return Err(Problem::OutOfStock),

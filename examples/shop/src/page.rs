@@ -1,4 +1,4 @@
-//! The pages. maud escapes what is put in.
+//! The HTML pages. maud escapes interpolated values.
 
 use maud::{DOCTYPE, Markup, html};
 use tidemark_client::{Meta, QueryResult};
@@ -88,7 +88,7 @@ pub(crate) fn order(order: Uuid, bought: &QueryResult<Line>) -> Markup {
     )
 }
 
-/// A page that only says something.
+/// A page with only a message.
 pub(crate) fn message(title: &str, body: &Markup) -> Markup {
     page(title, None, body)
 }
@@ -136,7 +136,7 @@ fn page(title: &str, meta: Option<&Meta>, body: &Markup) -> Markup {
     }
 }
 
-/// For those who came to see where a page is from.
+/// The footer text, which shows where the page's data was read.
 fn answered_by(meta: &Meta) -> Markup {
     let region = meta
         .served_by_region

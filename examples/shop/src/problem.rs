@@ -1,6 +1,6 @@
-//! What a customer is told when there is no answer.
+//! The error pages.
 //!
-//! Three outcomes, never mixed: it happened, nothing happened, nobody knows yet.
+//! They keep three outcomes apart: the request took effect, it did not, or the outcome is unknown.
 
 use axum::Extension;
 use axum::http::StatusCode;
@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::page;
 use crate::visit::Forget;
 
-/// Why there is no page.
+/// Why a request failed.
 #[derive(Debug)]
 pub(crate) enum Problem {
     EmptyCart,

@@ -17,13 +17,13 @@ pub(crate) struct Product {
     pub(crate) stock: i64,
 }
 
-/// So many of a product, in a cart or an order.
+/// A quantity of one product, in a cart or an order.
 #[derive(Deserialize, Debug)]
 pub(crate) struct Line {
     pub(crate) product: i64,
     pub(crate) name: String,
     pub(crate) quantity: i64,
-    /// Of one.
+    /// The unit price.
     pub(crate) cents: i64,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Order {
     pub(crate) cents: i64,
 }
 
-/// Why there is no order.
+/// Why placing an order failed.
 #[derive(thiserror::Error, Debug)]
 pub(crate) enum OrderError {
     #[error("less is in stock than the cart holds")]
@@ -48,7 +48,7 @@ pub(crate) enum OrderError {
     Database(#[from] Error),
 }
 
-/// Makes the database, its tables and its goods, each unless it is there.
+/// Creates the database, its tables and its products, if they are missing.
 pub(crate) async fn prepare(client: &Client, database: &str) -> Result<(), Error> {
     match client.create_database(database).await {
         Ok(_) => {}
@@ -115,9 +115,8 @@ pub(crate) async fn remove_from_cart(visit: &Visit, product: i64) -> Result<(), 
 ///   its primary. If any statement fails, none has happened.
 /// - **Never below zero.** `CHECK (stock >= 0)` fails the transaction. With `… WHERE stock >= ?` instead, an update
 ///   that finds too little would quietly do nothing, and the rest of the order would stand.
-/// - **Once.** The order's id is the id of the request too: sent again, by the client's own retry, by a customer
-///   who presses twice, or by one who asks what became of it, it gets the answer of the first time.
-///   The primary remembers ids for a quarter of an hour; after that the order's row refuses a second one.
+/// - **Once.** The order id is also the request id, so a retry, a double click or a resubmission gets the first response. The primary
+///   remembers ids for a quarter of an hour; after that the order's unique id rejects a duplicate.
 /// - **Not empty.** The sum over no lines is NULL, which `orders.cents` does not take.
 pub(crate) async fn place_order(visit: &Visit, order: Uuid) -> Result<(), OrderError> {
     let Visit { customer, session } = visit;
@@ -177,7 +176,7 @@ fn refusal(error: Error) -> OrderError {
     }
 }
 
-/// Whether the customer has this order, by everything that is committed anywhere.
+/// Whether the customer has this order, checked with a linearizable read.
 pub(crate) async fn is_placed(visit: &Visit, order: Uuid) -> Result<bool, Error> {
     let found: Option<i64> = visit
         .session

@@ -8,9 +8,9 @@
 //! GET  /orders at APAC,   Cookie: bookmark=…41… ─▶  APAC's copy answers once it holds write 41
 //! ```
 //!
-//! A trap: a browser that asks for two pages at once may keep the cookie of whichever answer comes last, which
-//! can be the older one. What was read from it is still true, only not the newest. A shop in which a page makes
-//! many requests at once keeps the bookmark in the page instead, and there the greater one, by text.
+//! A trap: a browser that asks for two pages at once may keep the cookie of whichever answer comes last, which can be the older one.
+//! What was read from it is still true, only not the newest. A shop in which a page makes many requests at once keeps the bookmark in
+//! the page instead, and always takes the greater one, compared as text.
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -27,14 +27,14 @@ pub(crate) const BOOKMARK: &str = "bookmark";
 /// Cookie that says who the visitor is. A real shop has people sign in.
 const CUSTOMER: &str = "customer";
 
-/// Who asks, and what they have seen.
+/// The customer who sent the request, and their session.
 #[derive(Clone, Debug)]
 pub(crate) struct Visit {
     pub(crate) customer: String,
     pub(crate) session: Session,
 }
 
-/// Opens the session of the request's bookmark, and sends the bookmark it has in the end with the response.
+/// Opens a session from the bookmark cookie, and stores the session's final bookmark in the response's cookie.
 pub(crate) async fn carry_bookmark(
     State(shop): State<Shop>,
     mut jar: CookieJar,
@@ -68,11 +68,11 @@ pub(crate) async fn carry_bookmark(
     (jar, response).into_response()
 }
 
-/// In a response: the visitor's bookmark is of no use any more.
+/// A response extension that clears the visitor's bookmark cookie.
 #[derive(Clone, Debug)]
 pub(crate) struct Forget;
 
-/// A cookie that no script reads and that comes with no form of another site. Behind HTTPS add `secure(true)`.
+/// A permanent cookie, hidden from scripts and not sent with cross-site forms. Behind HTTPS add `secure(true)`.
 fn lasting(name: &'static str, value: String) -> Cookie<'static> {
     Cookie::build((name, value))
         .path("/")

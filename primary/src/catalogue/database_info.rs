@@ -13,9 +13,9 @@ use super::CatalogueView;
 use super::pending_branch::is_pending;
 use crate::failures::{not_leading, read_failure};
 
-/// How long a request waits until a pending branch can be read, and so measured.
+/// How long a request for a branch's size waits until the branch has its pages.
 const SIZE_WAIT: Duration = Duration::from_secs(10);
-/// How long a listing waits until this node has read what it has shipped of the catalogue.
+/// How long a listing waits for this node's view of the catalogue to reach the position sent to replicas.
 const SHIPPED_WAIT: Duration = Duration::from_secs(1);
 
 /// Describes a database from the catalogue alone, as if it were empty.
@@ -55,7 +55,7 @@ impl CatalogueView {
         let handle = self.databases.handle(database).await?;
         let feed = &self.databases.context.feed;
         let shipped = feed.newest(LocalId::CATALOGUE).ok_or_else(not_leading)?;
-        // A parent may read an edit before this node does, and its children then ask for the new entry at once.
+        // A parent replica may load a catalogue edit before this node does, and its children then request the new entry at once.
         let mut position = self.position.subscribe();
         let is_read = position.wait_for(|at| at.is_some_and(|at| at.reached(&shipped)));
         drop(Deadline::after(SHIPPED_WAIT).timeout(is_read).await);

@@ -33,15 +33,15 @@ use crate::pipeline::{DatabaseHandle, WriteResult};
 pub(crate) use self::database_info::describe;
 pub(crate) use self::pending_branch::is_pending;
 
-/// Time for one write to the catalogue.
+/// Timeout for one write to the catalogue.
 pub(crate) const CATALOGUE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The effect of a newer catalogue.
+/// A newly published state of the catalogue, and how it differs from the previous one.
 struct Adopted {
     new: Arc<Catalogue>,
     /// The databases that were deleted.
     gone: Vec<LocalId>,
-    /// Databases in this one that may be new.
+    /// The databases in `new` that may have been added.
     listed: Vec<LocalId>,
     /// The databases whose restrictions have changed.
     restricted: Vec<LocalId>,
@@ -52,14 +52,14 @@ pub(crate) struct CatalogueView {
     pub(crate) databases: Arc<Databases>,
     pub(crate) tracker: Arc<LeaderTracker>,
     pub(crate) directory: Arc<Directory>,
-    /// The position of [`Self::get`], for those who wait for a change.
+    /// The position of the state that [`Self::get`] returns. Subscribe to wait for a change.
     pub(crate) position: watch::Sender<Option<Position>>,
     shipper: Arc<Shipper>,
     archive: Option<Arc<Archive>>,
     manifest: ManifestFile,
-    /// Set once the manifest says that the cluster has cells.
+    /// Set once the manifest records that the cluster has several cells.
     marked: OnceCell<()>,
-    /// The same position. The lock is held during a refresh, so that an older state never replaces a newer one.
+    /// The catalogue position last read. Locked during a refresh, so that an older state never replaces a newer one.
     refreshing: tokio::sync::Mutex<Option<Position>>,
 }
 
@@ -90,7 +90,7 @@ impl CatalogueView {
         })
     }
 
-    /// The newest state that this node has read. While a caller holds it, each change copies all of it.
+    /// Returns the newest catalogue state that this node has read. While a caller holds it, each update must clone it.
     pub(crate) fn get(&self) -> Option<Arc<Catalogue>> {
         self.databases.context.catalogue.read().clone()
     }
@@ -147,7 +147,7 @@ impl CatalogueView {
     pub(crate) async fn refresh(&self) -> Result<(), PrimaryError> {
         let mut read_at = self.refreshing.lock().await;
         let handle = match self.databases.open(LocalId::CATALOGUE).await {
-            // The catalogue is read again after the replacement.
+            // A peer's copy is replacing the catalogue, which is refreshed again afterwards.
             Err(DatabasesError::Replacing { .. }) => return Ok(()),
             opened => opened?,
         };
@@ -155,7 +155,7 @@ impl CatalogueView {
             // The copy may be old. Databases that were created since would look deleted.
             return Err(PrimaryError::catalogue("this node's copy of it is damaged"));
         }
-        // This comes before the read, because the catalogue cannot judge databases that are installed after it was read.
+        // Take this list before the read: a database installed later could be missing from the catalogue and look deleted.
         let installed = self.databases.take_installed();
         let known = self.get();
         let known = known.and_then(|known| Some(((*read_at)?, known.changes()?)));
@@ -190,8 +190,8 @@ impl CatalogueView {
         let mut unlisted = Vec::from_iter(installed);
         unlisted.retain(|id| *id != LocalId::CATALOGUE && new.get(*id).is_none());
         unlisted.sort_unstable();
-        // A copy that is behind the log may not list them yet. If it is ahead, the history may still lack their last
-        // transactions.
+        // Remove unlisted databases only if the local catalogue matches the log. If it is behind, it may not list them yet. If it is
+        // ahead, the history may still lack their last transactions.
         if handle.newest().is_none_or(|logged| logged == position) {
             for database in unlisted {
                 self.databases.remove(database);
@@ -199,7 +199,7 @@ impl CatalogueView {
         } else {
             self.databases.put_back_installed(unlisted);
         }
-        // Replicas ask for a new database before its first write.
+        // Register new databases now, because replicas request them before their first write.
         for database in listed {
             self.databases.list(database);
         }
@@ -211,7 +211,7 @@ impl CatalogueView {
         Ok(())
     }
 
-    /// Keeps older programs out of the data directory.
+    /// Marks the manifest so that releases without support for cells refuse to open the data directory.
     async fn require_cells(&self) -> Result<(), PrimaryError> {
         let (file, context) = (self.manifest.clone(), &self.databases.context);
         let marked = context.on_sql_thread(move || file.require_cells()).await;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::CatalogueView;
 use crate::pipeline::DatabaseHandle;
 
-/// How often a waiting request checks that there is still something to wait for.
+/// How often a waiting request checks that the branch is still open and this node still leads.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 pub(crate) fn is_pending(catalogue: &Catalogue, handle: &DatabaseHandle) -> bool {
@@ -45,7 +45,7 @@ impl CatalogueView {
     ) -> Result<(), Failure> {
         loop {
             let mut advanced = pin!(handle.advanced());
-            // Enable it before the check, so that every later change wakes this task.
+            // Register for the notification before the check, so that every later change wakes this task.
             advanced.as_mut().enable();
             if !handle.is_empty() {
                 return Ok(());
@@ -57,7 +57,7 @@ impl CatalogueView {
             if now >= deadline.expires || !self.tracker.serves() {
                 return Err(Failure::unfilled(handle.uuid()));
             }
-            // The next check decides, whether or not this timed out.
+            // Ignore a timeout: the next iteration checks the deadline.
             let _ = timeout_at(deadline.expires.min(now + CHECK_EVERY), advanced).await;
         }
     }

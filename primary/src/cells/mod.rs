@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use crate::catalogue::{CATALOGUE_DEADLINE, CatalogueView, read_rows};
 use crate::failures::read_failure;
 
-/// Makes this voter's part in its cluster.
+/// Creates the `Cluster` through which this voter works with other cells.
 pub(crate) fn cluster(
     catalogue: &Arc<CatalogueView>,
     cell: Arc<dyn OwnCell>,

@@ -1,4 +1,4 @@
-//! This voter's databases, as a move sees them.
+//! Gives moves between cells access to this voter's databases.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ impl MovableCopies for VoterCopies {
         WriterHold::take(self.handle(database).await?, term).await
     }
 
-    /// The writer gets the record like that of another leader.
+    /// Proposes the record directly. The database's writer then applies it as if another leader had written it.
     async fn commit(&self, term: Term, record: Transaction, is_last: bool) -> Result<(), Failure> {
         let (context, bytes) = (&self.history.databases.context, record.encoded().len());
         if self.history.consensus.is_interleaved(bytes) {
@@ -71,7 +71,7 @@ impl MovableCopies for VoterCopies {
             }
         })?;
         let (done, outcome) = oneshot::channel();
-        // The caller may be gone.
+        // Ignore a failed send: the caller may have been cancelled.
         let done = |outcome| drop(done.send(outcome));
         self.history
             .consensus

@@ -1,4 +1,4 @@
-//! This voter's databases, as `tidemark cells` sees them.
+//! Gives the `tidemark cells` operations access to this voter's databases.
 
 use std::sync::Arc;
 

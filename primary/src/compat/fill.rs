@@ -26,29 +26,29 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How often a pause is interrupted to check whether the branch still needs its content.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
-/// Longest that handing over may take.
+/// Timeout for a leadership transfer.
 const HAND_OVER_WAIT: Duration = Duration::from_secs(2);
 
-/// The task that fills one branch, in one term.
+/// The task that writes the initial content of one pending branch, during one term.
 struct Fill<'p> {
     leader: Leader<'p>,
     branch: LocalId,
     origin: Origin,
-    /// Whether this node has yet to hand over for this branch. It does so once: the origin may be damaged everywhere.
+    /// Whether this node may still transfer leadership for this branch. Only once: the origin may be damaged on all nodes.
     may_hand_over: bool,
 }
 
 /// Why a try failed.
 #[derive(derive_more::From)]
 enum FillError {
-    /// The pages of the origin cannot be had on this node.
+    /// This node cannot read the state that the branch was created from.
     NoOrigin(Failure),
     #[from]
     Other(Failure),
 }
 
 impl LeaderResources {
-    /// Fills branches whenever this node leads, until it stops.
+    /// Writes the initial content of pending branches whenever this node leads, until shutdown.
     pub(crate) async fn fill_branches(&self) {
         let mut fills = FuturesUnordered::new();
         let (mut begun, mut handed_over) = (HashSet::new(), HashSet::new());
@@ -94,7 +94,7 @@ impl LeaderResources {
             .collect()
     }
 
-    /// This is also true while its copy here is being replaced or is damaged.
+    /// Whether the branch is still empty. Also true while its local copy is damaged or being replaced.
     fn lacks_content(&self, branch: LocalId) -> bool {
         !self.databases.is_gone(branch) && self.databases.is_empty(branch)
     }
@@ -151,8 +151,8 @@ impl Fill<'_> {
         Ok(())
     }
 
-    /// Members that confirmed the origin can read a transaction of any size. Consensus must know that, because one of them
-    /// may be down now, such as the last leader.
+    /// Records in consensus that the members which confirmed the branch's origin support transactions of any size. One of them, such
+    /// as the previous leader, may be down now and unable to report that itself.
     fn note_members(&self, catalogue: &Catalogue) -> Result<(), Failure> {
         let entry = catalogue.get(self.branch);
         let entry = entry.ok_or_else(|| Failure::no_database(self.branch.uuid_if_first()))?;
@@ -166,7 +166,7 @@ impl Fill<'_> {
         Ok(())
     }
 
-    /// Hands over to a voter whose history has the origin, if there is one.
+    /// Transfers leadership to a voter whose history has the branch's origin, if there is one.
     async fn hand_over(&mut self) {
         let leader = self.leader;
         if self.may_hand_over

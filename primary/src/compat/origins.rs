@@ -1,8 +1,7 @@
 //! Asks whether the members of the cell could complete a pending branch: `POST /tidemark/v1/cell/origins`.
 //!
-//! The request's body is the [`Origin`] as text. A member answers 204 if its history has that state. It then keeps the
-//! state until the catalogue has had time to list the branch. Only leaders of the second 0.1.0 rely on that. The first
-//! has no such route.
+//! The request's body is the [`Origin`] as text. A member answers 204 if its history has that state. It then keeps the state until
+//! the catalogue has had time to list the branch. Only leaders of the second 0.1.0 rely on that. The first 0.1.0 lacks this route.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,13 +26,13 @@ const ORIGINS_PATH: &str = "/tidemark/v1/cell/origins";
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
 impl PastStates {
-    /// Another voter that confirms that it keeps an origin.
+    /// Returns another voter whose history retains `origin`, if any.
     pub(crate) async fn voter_that_keeps(&self, origin: Origin) -> Option<NodeId> {
         let mut answers = self.ask_members(origin).await.into_iter();
         answers.find_map(|(member, keeps)| (keeps && member.voter).then_some(member.node))
     }
 
-    /// The other members, and whether each confirms.
+    /// Asks each other member to retain `origin`. Returns the members, and whether each confirmed.
     async fn ask_members(&self, origin: Origin) -> Vec<(MemberStatus, bool)> {
         let members = self.consensus.members().members.into_iter();
         let others = members.filter(|member| member.node != self.config.node);

@@ -10,7 +10,7 @@ use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, with_causes};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DatabasesError {
-    /// The engine refused.
+    /// The engine could not open the database.
     #[error("cannot open database {database}")]
     Open {
         database: LocalId,
@@ -26,13 +26,13 @@ pub enum DatabasesError {
     /// The database was deleted. Its UUID is never used again.
     #[error("database {database} was deleted")]
     Gone { database: LocalId },
-    /// A peer's copy is replacing the one here.
+    /// A peer's copy is replacing the local one.
     #[error("database {database} is being replaced by a peer's copy")]
     Replacing { database: LocalId },
     /// The files of the old copy are still being read.
     #[error("database {database} is still read after {waited:?}")]
     StillRead { database: LocalId, waited: Duration },
-    /// More was committed here than the peer's copy has.
+    /// The local copy advanced beyond the peer's copy during the download.
     #[error("database {database} went on while a peer's copy came in")]
     WentOn { database: LocalId },
     /// The new files could not be put in place.
@@ -50,7 +50,7 @@ pub enum DatabasesError {
 }
 
 impl DatabasesError {
-    /// Whether the files of the database could be read, and are not what was written.
+    /// Whether the database's files are readable but corrupt.
     pub(crate) fn is_damage(&self) -> bool {
         self.is_damaged_content()
             || matches!(self, Self::Io { source, .. } if source.kind() == std::io::ErrorKind::InvalidData)
@@ -81,7 +81,7 @@ pub(crate) fn io_error(
 }
 
 impl DatabasesError {
-    /// Words this for a client that asked for `database`.
+    /// Converts this error into the failure for a client that requested `database`.
     pub(crate) fn into_failure(self, database: DatabaseId) -> Failure {
         if let Self::Gone { .. } = self {
             return Failure::no_database(database);

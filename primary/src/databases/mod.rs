@@ -2,7 +2,7 @@
 //!
 //! - [`sleep`] closes idle databases, and [`removal`] removes the files of deleted ones.
 //! - [`install`] fetches copies from a peer, and [`replacement`] puts them in place.
-//! - [`repair`] finds damaged copies and has them replaced. [`scrub`] reads the pages that no request does.
+//! - [`repair`] finds damaged copies and has them replaced. [`scrub`] checks pages in the background.
 
 mod error;
 mod install;
@@ -59,13 +59,13 @@ enum Slot {
 struct Asleep {
     /// The position that is durable in the files. Later commits are in the log, whose replay opens the database.
     durable: Position,
-    /// Whether this process closed the files. The log then has nothing that could mend them.
+    /// Whether this process closed the files. If so, replaying the log cannot repair them.
     was_open: bool,
     proposed: HighestProposed,
 }
 
-/// Every request looks here. The hash can be fast because clients do not choose the ids. It is fixed, so that every run of
-/// a simulation has the same order.
+/// The state of each database, looked up by every request. A fast hash is safe because clients do not choose the ids. Its seed is
+/// fixed, so that simulations are deterministic.
 type Slots = HashMap<LocalId, Slot, foldhash::fast::FixedState>;
 
 /// The databases of a node.
@@ -84,13 +84,13 @@ pub(crate) struct Databases {
     replacing: RwLock<HashSet<LocalId>>,
     /// Databases whose new files are being built or put in place.
     reserved: parking_lot::Mutex<HashSet<LocalId>>,
-    /// Databases that may have an unfinished image.
+    /// Databases that may have a partly downloaded image on disk.
     unfinished: parking_lot::Mutex<BTreeSet<LocalId>>,
     /// Databases that were installed from a peer. The next read of the catalogue checks whether they were deleted.
     installed: parking_lot::Mutex<HashSet<LocalId>>,
     /// Databases whose files are being removed.
     removing: parking_lot::Mutex<HashSet<LocalId>>,
-    /// One is held while a database is opened, closed or removed, so the same files are never open twice.
+    /// Striped locks, held while a database is opened, closed or removed, so the same files are never open twice.
     changing: [Mutex<()>; CHANGING],
     /// The node is stopping and opens no more databases.
     closed: AtomicBool,
@@ -144,7 +144,7 @@ impl Databases {
             if ImageReceiver::path_in(&self.directory(database)).exists() {
                 self.unfinished.lock().insert(database);
             }
-            // The catalogue is open already.
+            // Check a database that is already open, which is the catalogue. The others are checked when they open.
             if let (Some(handle), Some(at)) = (self.peek(database), at) {
                 self.check_reached(&handle, at, false);
             }
@@ -180,14 +180,14 @@ impl Databases {
         self.slots.read().contains_key(&database)
     }
 
-    /// Returns the handle of an open database. This counts as a use.
+    /// Returns the handle of an open database, and marks it as recently used.
     pub(crate) fn get(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         let handle = self.peek(database)?;
         handle.note_use(self.budget().scans());
         Some(handle)
     }
 
-    /// As [`Databases::get`], without counting as a use.
+    /// Like [`Databases::get`], without marking the database as recently used.
     pub(crate) fn peek(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         match self.slots.read().get(&database)? {
             Slot::Open(handle) => Some(Arc::clone(handle)),
@@ -203,12 +203,12 @@ impl Databases {
         }
     }
 
-    /// Whether its files here are not known to hold any transaction.
+    /// Whether the local copy of the database is missing, empty, or at no known position.
     pub(crate) fn is_empty(&self, database: LocalId) -> bool {
         self.position(database).is_none_or(|at| at.seq == Seq::ZERO)
     }
 
-    /// Opens a database if it sleeps. Returns `None` if it is not here or cannot be opened now.
+    /// Opens a database that was closed as idle. Returns `None` if it is not registered or cannot be opened now.
     pub(crate) async fn wake(self: &Arc<Self>, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         if !self.has(database) {
             return None;
@@ -228,7 +228,7 @@ impl Databases {
         self.slots.read().values().filter_map(open).collect()
     }
 
-    /// The open databases and the positions of the sleeping ones, at one moment.
+    /// Returns the open databases and the positions of the closed ones, read atomically.
     pub(crate) fn all_and_asleep(&self) -> (Vec<Arc<DatabaseHandle>>, HashMap<LocalId, Position>) {
         let slots = self.slots.read();
         let mut handles = Vec::new();
@@ -321,8 +321,8 @@ impl Databases {
         self.publish(handle)
     }
 
-    /// Marks a database that was just opened as damaged if its files lack `committed`. Content at an unknown position is
-    /// left to the log, unless this process had the files open before.
+    /// Marks a database that was just opened as damaged if its files lack `committed`. Content at an unknown position is left for the
+    /// log replay to fix, unless this process had the files open before.
     fn check_reached(&self, handle: &DatabaseHandle, committed: Position, was_open: bool) {
         let found = handle.database().position();
         if found.is_some_and(|found| found.reached(&committed)) {
@@ -384,7 +384,7 @@ impl Databases {
 
     /// Makes a database durable in its own files. Returns that position, or `None` if the database is not here.
     pub(crate) async fn persist(&self, database: LocalId) -> Result<Option<Position>, EngineError> {
-        // A held handle would keep the files from closing.
+        // Do not hold the handle across the await: that would keep the files from closing.
         let persisted = match self.slots.read().get(&database) {
             Some(Slot::Open(handle)) => handle.persist(),
             Some(Slot::Asleep(asleep)) => return Ok(Some(asleep.durable)),
@@ -405,7 +405,7 @@ impl Databases {
         self.gone.write().insert(database);
     }
 
-    /// Whether it was deleted, as far as this process knows.
+    /// Whether this process has seen the deletion of the database.
     pub(crate) fn is_gone(&self, database: LocalId) -> bool {
         self.gone.read().contains(&database)
     }
@@ -452,7 +452,7 @@ impl Databases {
         export_permit(&self.context.environment.budget, "exports and previews")
     }
 
-    /// Where a database's files are.
+    /// Returns the directory of a database's files.
     pub(crate) fn directory(&self, database: LocalId) -> DiskPath {
         self.root.join(database.to_string())
     }
@@ -489,10 +489,10 @@ fn set_aside(
     context: &PipelineContext,
 ) -> Result<(), DatabasesError> {
     let can_repair = context.consensus.get().is_some_and(|consensus| {
-        // The history has no table of requests.
+        // A corrupt request table can only be repaired from another voter, because the history does not store it.
         error.is_damaged_content() || (error.is_damage() && consensus.has_other_voters())
     });
-    // A second mark would overwrite what the first one set aside.
+    // Marking the database as damaged twice would overwrite the files that were set aside the first time.
     if !can_repair || is_marked(directory) {
         return Err(error);
     }

@@ -1,7 +1,7 @@
 //! Removes the files of a deleted database once they are no longer open.
 //!
-//! A writer whose files vanish cannot tell that from a broken disk, and would end the node. So a task of its own removes
-//! a database in this order:
+//! A writer whose files vanish cannot tell that from a broken disk, and would shut down the node. So a task of its own removes a
+//! database in this order:
 //!
 //! 1. It marks the database, so that it is not opened again and no peer's copy is fetched.
 //! 2. It syncs the database's history. A replay skips a removed database, and an undeletion needs its last transactions.
@@ -29,11 +29,11 @@ use tokio::task::JoinHandle;
 use super::error::{DatabasesError, io_error};
 use super::{Databases, READERS_WAIT, Slot};
 
-/// A deletion records so many writes whatever their age, in case the clock has jumped.
+/// A deletion records at least this many recent write ids regardless of age, in case the clock has jumped.
 const WRITES_MIN: usize = 100;
-/// It records so many ids however full the disk is. They fit into the smallest reserve.
+/// A deletion may record this many write ids even on a full disk. They fit into the smallest disk reserve.
 const IDS_MIN: usize = 4096;
-/// What one id takes in the catalogue's pages, with a margin for the rest of the deletion.
+/// The bytes that one request id takes in the catalogue's pages, with a margin for the rest of the deletion.
 const ID_BYTES_MAX: u64 = 64;
 /// How long a purge of the log waits for a removal.
 const REMOVED_WAIT: Duration = Duration::from_secs(5);
@@ -76,7 +76,7 @@ impl Databases {
             let mut writes = Vec::from_iter(begun.iter().copied());
             for (younger, committed) in table.newest_first().enumerate() {
                 let (request, at_ms) = committed?;
-                // A write that has just been committed is in both.
+                // Skip duplicates: a write that has just committed is both in `begun` and in the request table.
                 if (at_ms >= since_ms || younger < WRITES_MIN) && !begun.contains(&request) {
                     writes.push(request);
                 }
@@ -87,7 +87,7 @@ impl Databases {
             .await
             .map_err(|error| Failure::unavailable(error.to_string()))?;
         let mut ids = read.map_err(unreadable_requests)?;
-        // A deletion must fit on a full disk, because it is what makes room.
+        // Record fewer ids if space is short: a deletion must succeed on a full disk, because it frees space.
         let fits = |count: usize| {
             let bytes = count as u64 * ID_BYTES_MAX;
             let consensus = context.consensus.get();
@@ -132,7 +132,7 @@ impl Databases {
         self.is_gone(database) && poll_until(REMOVED_WAIT, is_done).await
     }
 
-    /// Closes the databases to clients that the catalogue shows as given to another cell. Their files stay.
+    /// Blocks client access to the databases that have moved to another cell. Their files stay.
     pub(crate) fn close_given(&self, catalogue: &Catalogue) {
         let given = || {
             let given = catalogue
@@ -146,8 +146,8 @@ impl Databases {
         }
     }
 
-    /// Notes that the log continues after this manifest, and has the catalogue check its databases. Others that have files
-    /// here may be younger than the catalogue.
+    /// Records that the log continues after `manifest`, and queues its databases for a deletion check. Other local databases are not
+    /// checked, as they may be newer than the catalogue.
     pub(crate) fn begin_at(&self, manifest: &Manifest) {
         if let Some(catalogue) = self.peek(LocalId::CATALOGUE) {
             let logged = manifest.positions.get(&LocalId::CATALOGUE);
@@ -156,19 +156,19 @@ impl Databases {
         self.note_installed(manifest.positions.keys().copied());
     }
 
-    /// Has the catalogue check whether these databases were deleted. Each must have been listed by a transaction that the
-    /// catalogue's copy has, or was given.
+    /// Queues these databases for a deletion check at the next catalogue refresh. The transaction that listed each one must already
+    /// be applied to, or queued for, the local catalogue.
     pub(crate) fn note_installed(&self, databases: impl IntoIterator<Item = LocalId>) {
         self.put_back_installed(databases);
         self.context.catalogue_changed.notify_one();
     }
 
-    /// Returns databases that the catalogue cannot judge yet.
+    /// Requeues databases that cannot be checked for deletion yet.
     pub(crate) fn put_back_installed(&self, databases: impl IntoIterator<Item = LocalId>) {
         self.installed.lock().extend(databases);
     }
 
-    /// Takes the databases to check. Only a catalogue that is read afterwards may judge them.
+    /// Takes the databases queued for a deletion check. Check them only against a catalogue that is read afterwards.
     pub(crate) fn take_installed(&self) -> HashSet<LocalId> {
         std::mem::take(&mut *self.installed.lock())
     }
@@ -188,10 +188,10 @@ impl Databases {
         if let Err(error) = noted
             && error.kind() != ErrorKind::AlreadyExists
         {
-            // The disk may be full, which is a reason to continue.
+            // Continue without the marker: the disk may be full, and the removal frees space.
             tracing::warn!(%database, %error, "a deletion is not noted, only done");
         }
-        // A task that opens the database now has not seen the mark, and may still create files.
+        // Wait for any task that is opening the database: it has not seen the deletion, and may still create files.
         drop(self.changing(database).lock().await);
         let is_free = || !self.reserved.lock().contains(&database) && !is_open(&directory);
         let waited = READERS_WAIT;
@@ -200,7 +200,7 @@ impl Databases {
         }
         let remove = move || {
             match directory.rename(&deleted) {
-                // Nothing was ever written to it.
+                // The database was never written to, so it has no directory.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 renamed => renamed.map_err(io_error("move", &directory))?,
             }

@@ -6,7 +6,7 @@
 //!
 //! - A follower fetches the pages that differ from the leader, or else from another voter. It applies the log
 //!   meanwhile: see [`Installer::repair`].
-//! - A leader hands over, and then repairs as a follower.
+//! - A leader transfers leadership, and then repairs as a follower.
 //! - A lone voter rebuilds the database [`from_history`]. So does a leader that could not hand over, or that leads again
 //!   before the repair, because every voter may be damaged.
 //!
@@ -31,15 +31,15 @@ use crate::pipeline::DatabaseHandle;
 
 /// The time between two scans for damage.
 const SCAN_EVERY: Duration = Duration::from_millis(250);
-/// A scan of so many open databases takes about a millisecond. Each further such number adds [`SCAN_EVERY`] to the pause.
+/// Scanning this many open databases takes about a millisecond. Each multiple of it adds [`SCAN_EVERY`] to the pause.
 const DATABASES_PER_PAUSE: usize = 1000;
-/// Time in which the log may yet bring a follower's copy to a known position.
+/// How long a follower waits for the log to bring a copy to a known position, before it starts a repair.
 const LOG_WAIT: Duration = Duration::from_secs(5);
 /// Longest pause between two scans, and after a follower's failed try.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Longest pause after a leader's failed try, which may have read all of the history.
 const LEADER_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// How long a handover may take.
+/// Timeout for a leadership transfer.
 const HAND_OVER_WAIT: Duration = Duration::from_secs(2);
 
 /// The repair of one copy that is damaged, or at no known position.
@@ -48,7 +48,7 @@ struct Repair {
     since: Instant,
     next_try: Instant,
     backoff: Backoff,
-    /// Whether this node has tried to hand over because of it.
+    /// Whether this node has tried to transfer leadership because of this damaged copy.
     has_handed_over: bool,
 }
 
@@ -146,14 +146,14 @@ impl Repairer {
         };
         let pause = repair.backoff.pause();
         if pause > pause_max {
-            // If this node is elected, its pauses grow from the follower's longest one.
+            // Cap the backoff, so that if this node is elected, its pauses grow from a follower's maximum.
             repair.backoff = Backoff::new(2 * pause_max, LEADER_PAUSE_MAX);
         }
         repair.next_try = Instant::now() + pause.min(pause_max);
         is_repaired
     }
 
-    /// Whether the log will not mend a copy that could not be read `since` then.
+    /// Whether applying the log will not fix an unreadable copy. `since` is when it was first found unreadable.
     async fn needs_repair(&self, database: LocalId, leads: bool, since: Instant) -> bool {
         let Some(handle) = self.databases.get(database) else {
             return false;
@@ -161,7 +161,7 @@ impl Repairer {
         if handle.is_damaged() {
             return true;
         }
-        // A leader has handed all of its log to the writers.
+        // A leader has queued its whole log for the writers, so it need only wait for them. A follower waits a fixed time.
         let has_log = if leads {
             handle.drained().await
         } else {
@@ -180,7 +180,7 @@ impl Repairer {
             let mut leadership = self.consensus.leadership();
             let repaired = tokio::select! {
                 biased;
-                // A leader hands over first. What was fetched is kept.
+                // Abort if elected, because a leader transfers leadership before it repairs. The fetched pages are kept.
                 _ = leadership.wait_for(|now| now.leading) => return false,
                 repaired = installer.repair(database, &source, &self.consensus) => repaired,
             };
@@ -217,7 +217,7 @@ impl Repairer {
         false
     }
 
-    /// Returns whether another voter took over.
+    /// Tries to transfer leadership because of a damaged copy. Returns whether another voter took over.
     async fn hand_over_with(&self, damaged: LocalId) -> bool {
         if !self.consensus.has_other_voters() {
             return false;

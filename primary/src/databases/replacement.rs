@@ -12,7 +12,7 @@ use super::error::{DatabasesError, io_error};
 use super::{CLOSE_CHECK, Databases, READERS_WAIT, Slot};
 use crate::pipeline::{DatabaseHandle, HighestProposed};
 
-/// How long the log waits for a database that is being replaced.
+/// How long the state machine waits for a database that is being replaced.
 const REPLACED_WAIT: Duration = Duration::from_secs(180);
 
 /// The exclusive right to write the new files of a database. The job that writes them owns it, because a cancelled job may
@@ -60,7 +60,7 @@ impl Databases {
             databases: Arc::clone(self),
             database,
         };
-        // This check comes second, because a removal sets its mark before it looks for reservations.
+        // Check after reserving, because a removal marks the database as deleted before it checks for reservations.
         if self.is_gone(database) {
             return Err(DatabasesError::Gone { database });
         }
@@ -83,7 +83,7 @@ impl Databases {
                 }
             }
         });
-        // The node may be stopping.
+        // Ignore the error, which only means that the node is shutting down.
         drop(discarded.await);
     }
 
@@ -143,7 +143,7 @@ impl Databases {
         };
         let waited = READERS_WAIT;
         if !poll_until(waited, || !is_open(&directory)).await {
-            // Later commits could not be applied anywhere.
+            // This is fatal for the node: no copy is open to which later commits could be applied.
             let error = DatabasesError::StillRead { database, waited };
             self.context.fail(error.to_string());
             return Err(error);
@@ -163,7 +163,7 @@ impl Databases {
     }
 }
 
-/// The request table must come first.
+/// Installs the fetched request table, and then the new database file. That order is required.
 fn put_in_place(
     directory: &DiskPath,
     database: LocalId,

@@ -1,4 +1,4 @@
-//! A voter's copies, as the [scrub](tidemark_replication::scrub) reads them. [`super::repair`] sees the damage that it finds.
+//! Exposes a voter's databases to the [scrub](tidemark_replication::scrub). [`super::repair`] handles the damage found.
 
 use std::sync::Arc;
 

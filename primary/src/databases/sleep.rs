@@ -28,7 +28,7 @@ use crate::pipeline::DatabaseHandle;
 
 /// The time between two scans for idle databases.
 const SCAN_EVERY: Duration = Duration::from_secs(1);
-/// How often to check whether a writer that has answered is idle.
+/// How many times to check whether a writer has become idle after persisting.
 const REST_CHECKS: u32 = 5;
 /// How many databases close at once. Each may sync two files.
 const AT_ONCE: usize = 8;
@@ -65,7 +65,7 @@ impl Databases {
             let owners = close_idle_connections(scan, &open);
             owners.into_iter().for_each(|handle| handle.disconnect());
         };
-        // The node may be stopping.
+        // Ignore the error, which only means that the node is shutting down.
         drop(self.on_thread(close).await);
     }
 
@@ -79,7 +79,7 @@ impl Databases {
             .await;
     }
 
-    /// Holds back a request that would open one more database. Requests can open them faster than the scan closes them.
+    /// Waits for the budget to open one more database. Requests can open databases faster than the scan closes them.
     pub(crate) async fn reserve_files(&self, database: LocalId) -> Option<Reservation> {
         let is_open = || self.peek(database).is_some();
         if is_open() {
@@ -89,8 +89,8 @@ impl Databases {
         Box::pin(self.budget().reserve_to_open(holder, is_open)).await
     }
 
-    /// Closes the least recently used databases if the log lacks the memory to open this one. It cannot wait for a scan,
-    /// because none runs while a starting voter replays its log.
+    /// Closes the least recently used databases if the state machine lacks the memory to open `database`. It cannot wait for the idle
+    /// scan, which does not run while a starting voter replays its log.
     pub(super) async fn make_room_for(&self, database: LocalId) {
         if !self.budget().is_short_for_commits() || self.peek(database).is_some() {
             return;
@@ -123,7 +123,7 @@ impl Databases {
             .collect();
         let count = i64::try_from(open.len() + 1).unwrap_or(i64::MAX);
         self.context.metrics.open_databases.set(count);
-        // An export or an import may outlast `idle_wait`. Each scan would then wait for a checkpoint in vain.
+        // Skip databases in use: an export or import may outlast `idle_wait`, and each scan would wait for a useless checkpoint.
         let idle = rule.pick(scan.number, open, scan.databases);
         idle.filter(|id| self.peek(*id).is_some_and(|handle| is_unused(&handle)))
             .collect()
@@ -139,7 +139,7 @@ impl Databases {
             return Ok(false);
         }
         let durable = handle.persist().await?;
-        // The writer may need a moment after its answer. If it has more work, the next scan tries again.
+        // The writer may need a moment to become idle after `persist`. If it has more work, the next scan tries again.
         for _ in 0..REST_CHECKS {
             if handle.is_at_rest() {
                 break;
@@ -167,8 +167,8 @@ impl Databases {
         let mut slots = self.slots.write();
         let here = slots.get_mut(&handle.id())?;
         let same = matches!(here, Slot::Open(open) if Arc::ptr_eq(open, &handle));
-        // A request can outlive its client. The files would stay open until it ends, and the log would wait to reopen
-        // them.
+        // Check for requests that outlived their clients. They would keep the files open, and the state machine would have to wait to
+        // reopen them.
         let unused =
             is_unused(&handle) && handle.is_at_rest() && !self.context.open.has(handle.id());
         let settled = handle.database().position() == Some(durable)

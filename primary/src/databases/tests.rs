@@ -1,4 +1,4 @@
-//! Databases put to sleep, and deleted, at the worst moments.
+//! Races between using a database and closing or deleting it.
 
 #![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
@@ -68,7 +68,7 @@ async fn database_that_is_closed_all_the_time_loses_no_write_and_uses_no_number_
     primary.stop().await;
 }
 
-/// The log waits for the files of a database that it commits to, and they stay open as long as anything runs.
+/// The log waits for the files of a database that it commits to. Those files stay open while the writer has work.
 #[tokio::test(flavor = "multi_thread")]
 async fn database_whose_writer_works_is_not_closed_though_its_client_is_gone() {
     let (_home, primary, handle, term) = start_with_database().await;
@@ -89,7 +89,7 @@ async fn database_whose_writer_works_is_not_closed_though_its_client_is_gone() {
     primary.stop().await;
 }
 
-/// A writer that loses its files in the middle of its work would take that for a broken disk, and end the node.
+/// A writer that loses its files in the middle of its work would take that for a broken disk, and stop the node.
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_a_deleted_database_stay_until_its_writer_and_its_readers_are_done() {
     let (_home, primary, handle, term) = start_with_database().await;

@@ -19,7 +19,7 @@ pub enum MembershipError {
         theirs: Vec<CellVoter>,
         peer: NodeId,
     },
-    /// The cell knows this id with another data directory.
+    /// The cell has this node id on record with a different data directory.
     #[error(
         "voter {node} of this cell had another disk (incarnation {known}, this one is {ours}): what it \
          promised is lost; remove it and join under a new id"
@@ -29,7 +29,7 @@ pub enum MembershipError {
         known: Incarnation,
         ours: Incarnation,
     },
-    /// The cell has begun, and this node is no member.
+    /// The cell is already initialized, and this node is not a member.
     #[error(
         "the cell at {url} goes on without node {node}: join it under a new id and on a new directory"
     )]
@@ -70,10 +70,10 @@ pub enum MembershipError {
         region: Region,
         jurisdiction: String,
     },
-    /// The home has not admitted this new cell.
+    /// The home cell has not admitted this new cell.
     #[error("this cell cannot join the cluster of its home: {0}")]
     NotAdmitted(String),
-    /// The node was given a home, and its cell is the home of a cluster itself.
+    /// The node was started with `--home`, but its own cell is already the home cell of a cluster.
     #[error(
         "this node's cell began a cluster of its own, which cannot merge with the one at {home}: start the node without \
          --home, or begin a new cell on empty directories, with --home for every voter"

@@ -1,4 +1,4 @@
-//! Why a voter ends.
+//! The fatal errors of a voter.
 
 mod membership;
 
@@ -31,7 +31,7 @@ pub enum PrimaryError {
     /// The manifest cannot be read or written.
     #[error("read the file chain")]
     Manifest(#[source] std::io::Error),
-    /// A database's files failed while committed transactions were written to them.
+    /// Writing committed transactions to a database's files failed.
     #[error("files failed: {0}")]
     Files(String),
     /// The catalogue could not be written or read.

@@ -1,4 +1,4 @@
-//! Connects a voter to `tidemark_history`: opens its archive, shows it the databases and the members, and starts its tasks.
+//! Connects a voter to `tidemark_history`: opens its archive, gives it access to the databases and the members, and starts its tasks.
 
 mod past_states;
 #[cfg(test)]
@@ -204,7 +204,7 @@ impl OpenDatabase for DatabaseHandle {
     }
 
     async fn caught_up(&self) {
-        // The archive compares the position of the copy itself.
+        // Ignore a failure: the archive checks the copy's position itself.
         let _ = DatabaseHandle::caught_up(self).await;
     }
 

@@ -34,21 +34,21 @@ use crate::standstill::while_moving;
 pub(crate) use self::changes::VoterPast;
 pub(crate) use self::copies::{BODY_BYTES_MAX, copy_routes};
 
-/// The pause that a client should make while the history is busy.
+/// The retry delay suggested to clients while the history is busy.
 const BUSY_WAIT: Duration = Duration::from_secs(1);
-/// The time between two checks whether a database is deleted or replaced, while a past state of it is made.
+/// How often to check whether a database was deleted or replaced, while one of its past states is being built.
 const CLOSING_CHECK: Duration = Duration::from_secs(1);
 
-/// Words the failures of a database's history. It names states by their bookmarks.
+/// Converts errors of a database's history into failures for clients, which name states by their bookmarks.
 struct FailureContext {
     key: BookmarkKey,
     database: DatabaseId,
-    /// This voter may still fetch missing history from the others.
+    /// Whether this voter may still fetch missing history from other voters.
     is_fetching: bool,
 }
 
 impl FailureContext {
-    /// Why the state at a position cannot be had.
+    /// Builds the failure for an error in reading the state at `position`.
     fn of_position(&self, position: Position, error: HistoryError) -> Failure {
         let what = format!("the state of bookmark {}", self.bookmark(position));
         self.failure(&what, error)
@@ -90,7 +90,7 @@ impl FailureContext {
             HistoryError::Archive(ArchiveError::Unknown { .. }) => {
                 self.not_kept(what, &Gap::default())
             }
-            // Restores and streams of changes try again after this, but not after an error of SQL.
+            // Report a full disk as overload: restores and change streams retry after that, but not after a SQL error.
             HistoryError::Archive(error) | HistoryError::Large(error) if error.is_full() => {
                 let text = format!(
                     "the leader's disk has no room for {what}: {}",
@@ -122,7 +122,7 @@ pub(crate) fn still_fetching(what: &str) -> Failure {
     Failure::unavailable(text).retry_after(BUSY_WAIT)
 }
 
-/// Reports that the history lacks the newest state of a database. It skips transactions while its disk is full or hangs.
+/// Reports that the history lacks a database's newest state. The history skips transactions if its disk is full or hangs.
 pub(crate) fn present_not_kept(archive: &Archive) -> Failure {
     match archive.is_paused() {
         true => full(
@@ -159,7 +159,7 @@ impl PastStates {
         }
     }
 
-    /// Whether this voter has missed history, and has not yet asked each of the others for it.
+    /// Whether this voter has missed history, and has not yet requested it from every other voter.
     pub(crate) fn is_fetching(&self) -> bool {
         self.consensus.has_other_voters()
             && self.archive.as_ref().is_some_and(|it| it.is_fetching())
@@ -363,7 +363,7 @@ impl PastStates {
     }
 }
 
-/// Waits for `work` until the voter waits for `handle` to be dropped.
+/// Waits for `work`, but fails if the database starts closing, so that the caller releases `handle`.
 async fn while_open<T>(
     handle: &DatabaseHandle,
     work: impl Future<Output = Result<T, Failure>>,

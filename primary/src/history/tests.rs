@@ -106,7 +106,7 @@ async fn deletion_is_refused_until_the_image_after_a_gap_is_written() {
     primary.stop().await;
 }
 
-/// While the disk is full nothing is kept: what is lost by that is refused by its ends, and no more than that.
+/// A full disk pauses the history. Only the states in that gap are unavailable, and the error names the gap's ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn pause_is_a_gap_in_the_history_and_ends_with_it() {
     let (_home, primary, handle, term) = start_with_database().await;
@@ -143,8 +143,7 @@ async fn pause_is_a_gap_in_the_history_and_ends_with_it() {
     primary.stop().await;
 }
 
-/// This guards against damage that nobody notices until the state is needed, when all that could have replaced it was removed
-/// for its age.
+/// Corruption must be detected before the state is needed, and before the files that could replace it expire.
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_is_found_by_the_next_proof_and_nothing_is_removed_until_it_is_mended() {
     let (home, primary, handle, term) = start_with_database().await;
@@ -169,7 +168,7 @@ async fn damage_is_found_by_the_next_proof_and_nothing_is_removed_until_it_is_me
     std::fs::write(&segment, &damaged).unwrap();
     assert_eq!(prove().await, Some(false));
 
-    // What is written from now on does not rest on that.
+    // New history does not depend on the corrupt segment.
     let after = write(&handle, INSERT, term).await.unwrap();
     write(&handle, INSERT, term).await.unwrap();
     restored(&primary, &handle, after).await.unwrap();
@@ -186,7 +185,7 @@ async fn damage_is_found_by_the_next_proof_and_nothing_is_removed_until_it_is_me
     primary.stop().await;
 }
 
-/// At stake: the history of a deleted database is uploaded to a store outside its jurisdiction.
+/// The history of a deleted database must not be uploaded to a store outside its jurisdiction.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
     let home = TempDir::new().unwrap();
@@ -209,7 +208,7 @@ async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
     primary.stop().await;
 }
 
-/// At stake: an undeletion succeeds without the writes that came while the history was off.
+/// An undelete must not succeed without the writes that were made while the history was off.
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_without_a_history_is_not_undone_once_its_record_has_expired() {
     let home = TempDir::new().unwrap();
@@ -231,7 +230,7 @@ async fn deletion_without_a_history_is_not_undone_once_its_record_has_expired() 
     write(&handle, INSERT, term).await.unwrap();
     drop(handle);
     primary.delete(shop.uuid_if_first(), None).await.unwrap();
-    // Otherwise the name could mean an earlier database in another cell.
+    // The deletion must be listed, or the name could resolve to an earlier database in another cell.
     let named = primary.deleted(call(Duration::from_secs(20)), Some("shop"));
     assert_eq!(named.await.unwrap().len(), 1);
     // The next deletion removes the record.
@@ -249,7 +248,7 @@ async fn deletion_without_a_history_is_not_undone_once_its_record_has_expired() 
     primary.stop().await;
 }
 
-/// At stake: a list that lacks a database tells its owner that it is gone for good.
+/// An incomplete list would make the user believe that a deleted database cannot be recovered.
 #[tokio::test(flavor = "multi_thread")]
 async fn unreadable_history_fails_the_list_of_deletions_but_not_the_search_for_another_name() {
     let home = TempDir::new().unwrap();

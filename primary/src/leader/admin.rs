@@ -22,7 +22,7 @@ impl Leader<'_> {
         let database = self.catalogue.local(uuid);
         let entry = (self.catalogue.get()).and_then(|it| it.owned(database).cloned());
         let listed = entry.is_some();
-        // With a request id, the catalogue's writer knows whether an earlier try deleted it.
+        // With a request id, continue: the catalogue's writer detects whether an earlier try deleted the database.
         if !listed && request.is_none() {
             return Err(Failure::no_database(uuid));
         }
@@ -40,13 +40,13 @@ impl Leader<'_> {
         };
         let writes = self.databases.last_writes(database).await?;
         let delete = databases::delete(database);
-        // An undeletion by name takes the latest deletion. So they keep their order, even if the clocks disagree.
+        // Undeleting by name picks the latest deletion, so keep deletion times increasing even if the clocks disagree.
         let now_ms = self.now_ms();
         let deleted_ms = last_deletion_ms.map_or(now_ms, |last| now_ms.max(last + 1));
         let recorded = self
             .history
             .record_deletion(database, deleted_ms, has_ended);
-        // Only an undeletion needs the size limit.
+        // If the deletion is not recorded, remove the size limit: only an undeletion would need it.
         let forget_limit = || Vec::from_iter(listed.then(|| set_size_limit(database, None)));
         let mut statements = recorded.unwrap_or_else(forget_limit);
         statements.push(delete);
@@ -115,7 +115,7 @@ impl Leader<'_> {
         Ok(info)
     }
 
-    /// Writes to the catalogue, unless a move has given the database away by the time that the statements run.
+    /// Writes to the catalogue, unless the database has moved to another cell by the time the statements run.
     pub(super) async fn write_if_owned(
         &self,
         (database, uuid): (LocalId, DatabaseId),
@@ -127,7 +127,7 @@ impl Leader<'_> {
         }
         match self.write_catalogue(statements, request).await {
             Err(failure) if is_unmet(&failure) => {
-                // The gateway now looks for the database, and must not find it here.
+                // Refresh first: the gateway will now look up the database, and must not find it in this cell.
                 self.catalogue.refresh_after_write().await?;
                 Err(Failure::no_database(uuid))
             }

@@ -59,7 +59,7 @@ impl Leader<'_> {
                 .is_some_and(|cells| cells.own != found.stay.cell)
             {
                 true => content = Some(self.history.pages(&handle, &found, deadline).await?),
-                // If the state is not kept, this failure names the UUID. Later steps know only the local id.
+                // Check now that the history has the state, so that a failure names the UUID. Later steps have only the local id.
                 false => _ = self.history.size(&found).await?,
             }
         }

@@ -1,8 +1,8 @@
 //! Creates databases.
 //!
-//! A branch or an undeleted database begins with content. That is one transaction, and its entry in the catalogue is
-//! another. A crash can come between them, and the client can leave. No client may then see the database empty or find
-//! its remains. So it is created in this order:
+//! A branch or an undeleted database begins with content. That is one transaction, and its entry in the catalogue is another. A crash
+//! can come between them, and the client can disconnect. No client may then see the database empty or find its remains. So it is
+//! created in this order:
 //!
 //! 1. The catalogue lists it under a name that no request finds ([`CatalogueEntry::unfinished_name`]). Voters and
 //!    replicas hold it from now on.
@@ -12,7 +12,7 @@
 //!
 //! This leader or the next one removes a database that does not reach step 3.
 //!
-//! With several cells, an empty database goes this way too, and step 3 needs the home's consent
+//! With several cells, an empty database takes these steps too, and step 3 must reserve the name at the home cell
 //! ([`tidemark_cells::Cluster::claim`]).
 
 mod copies;
@@ -38,7 +38,7 @@ use crate::failures::{not_leading, within};
 use crate::history::present_not_kept;
 use crate::standstill::{for_commit, while_moving};
 
-/// What a new database takes of a disk, with its history and its row in the catalogue.
+/// The disk space that a new database needs, including its history and its row in the catalogue.
 const EMPTY_DATABASE_BYTES: u64 = 64 << 10;
 
 /// How a request for a database with content is carried out.
@@ -51,17 +51,17 @@ pub(crate) enum Plan {
 pub(crate) struct NewDatabase {
     pub(super) create: CreateDatabase,
     pub(super) request: Option<RequestId>,
-    /// The database that it is a branch of, or that it was before its deletion.
+    /// The parent of a branch, or the deleted database that is being undeleted.
     pub(super) source: DatabaseId,
-    /// This is `None` for an empty database.
+    /// The state that the database starts from. `None` for an empty database.
     pub(super) origin: Option<Origin>,
     /// Whether the client asked for whichever state is the newest.
     pub(super) is_present: bool,
     /// The pages of the origin, if they came from another cell.
     pub(super) content: Option<PastPages>,
-    /// What an undeleted database was before.
+    /// For an undeletion, the database's identity before it was deleted.
     pub(super) former: Option<Former>,
-    /// Whether nothing proves that an undeleted database gets its last state.
+    /// For an undeletion, whether the restored state cannot be proved to be the database's last.
     pub(super) may_lack_writes: bool,
     /// Further statements that are committed when the database gets its name.
     pub(super) settings: Vec<Statement>,
@@ -86,25 +86,25 @@ impl<'a> Creation<'a> {
 impl Drop for Creation<'_> {
     fn drop(&mut self) {
         self.resources.creating.lock().remove(&self.database);
-        // The catalogue's task now removes the database if it has no name.
+        // Wake the catalogue task, which removes the database if its creation did not finish.
         self.resources.context.catalogue_changed.notify_one();
     }
 }
 
-/// The outcome of asking for the name of an unfinished database.
+/// The outcome of reserving the name of a database that is being created.
 pub(super) enum Reservation<'a> {
     Granted(Reserved<'a>),
     /// An earlier try of the request created this database.
     Before(DatabaseInfo),
 }
 
-/// An unfinished database that may be given its name.
+/// A database that is being created, and whose name is reserved.
 pub(super) struct Reserved<'a> {
     creation: Creation<'a>,
     created_at: String,
-    /// These statements belong in the transaction that gives the name.
+    /// Statements that must be committed in the transaction that names the database.
     inherited: Vec<Statement>,
-    /// It keeps a cluster of one cell from getting its second.
+    /// In a cluster of one cell, this guard keeps a second cell from joining meanwhile.
     _alone: Option<RwLockReadGuard<'a, ()>>,
 }
 
@@ -127,7 +127,7 @@ impl<'a> Leader<'a> {
                 .list(self.new_database_id(), create, request, None)
                 .await;
         }
-        // Requests that fail while the home is away must not fill the table of what it has yet to hear.
+        // Check the name first if the home cell is unreachable, so that failing requests do not fill the outbox for it.
         if (self.cluster.home_is_away() || self.was_written(&name, request).await?)
             && let Some(created) = self.created_before(&name, request).await?
         {
@@ -155,7 +155,7 @@ impl<'a> Leader<'a> {
     ) -> Result<DatabaseInfo, Failure> {
         self.config.regions.check(&create, &self.config.region)?;
         let room = &self.context.disk_room;
-        // An earlier try of the request may have had room.
+        // On a full disk, still accept a retry whose earlier try succeeded.
         if let Err(full) = room.check(&self.consensus, EMPTY_DATABASE_BYTES, true)
             && !self.was_written(&create.name, request).await?
         {
@@ -227,13 +227,13 @@ impl<'a> Leader<'a> {
     /// Whether this cell has committed an earlier try of the request. Fails if another of its databases has the name.
     async fn was_written(&self, name: &str, request: Option<RequestId>) -> Result<bool, Failure> {
         let holder = self.catalogue.require()?.find(name).map(|it| it.moves);
-        // This writes nothing. So if the result says that it wrote, that was the earlier try.
+        // This probe writes nothing. If its result reports a write, it is the stored result of an earlier try.
         let probe = vec![no_op()];
         if request.is_some() && self.write_catalogue(probe, request).await?.wrote {
             self.catalogue.refresh_after_write().await?;
             return Ok(true);
         }
-        // Only the home knows which request created a database that has moved here.
+        // Only the home cell records which request created a database that has moved here.
         match holder {
             Some(0) => Err(name_exists(name)),
             Some(_) | None => Ok(false),
@@ -275,7 +275,8 @@ impl<'a> Leader<'a> {
         .await
     }
 
-    /// Step 3, with further statements. Returns another database if the home knows that an earlier try created it.
+    /// Reserves and commits the name, with further statements (step 3). If the home cell reports that an earlier try created a
+    /// database, returns that one.
     async fn give_name(
         &self,
         creation: Creation<'a>,
@@ -296,7 +297,7 @@ impl<'a> Leader<'a> {
         }
     }
 
-    /// Gets the home's consent to the name of an unfinished database, if the cluster has several cells.
+    /// Reserves the name of an unfinished database at the home cell, if the cluster has several cells.
     pub(super) async fn reserve_name(
         &self,
         creation: Creation<'a>,
@@ -320,7 +321,7 @@ impl<'a> Leader<'a> {
                 _alone: alone,
             })),
             Claimed::Before(created) => {
-                // The home lists this try's database from its claim on.
+                // The claim registered this try's duplicate database at the home cell. Remove it, and wait until that is reported.
                 drop(creation);
                 self.remove_unfinished().await;
                 self.catalogue.refresh_after_write().await?;
@@ -365,7 +366,7 @@ impl<'a> Leader<'a> {
         Ok(created)
     }
 
-    /// Steps 1 and 2. Also returns what [`Self::write_content`] does.
+    /// Lists the database as unfinished and writes its content (steps 1 and 2). For the statement, see [`Self::write_content`].
     async fn fill(
         &self,
         new: &NewDatabase,
@@ -418,8 +419,8 @@ impl<'a> Leader<'a> {
         Ok((creation, recorded))
     }
 
-    /// Step 2, through the log. If the content is large, this returns the statement that records its origin. That tells a replica that
-    /// its empty copy is no state of the database.
+    /// Writes the initial content through the log (step 2). For large content, returns the statement that records the origin, which
+    /// shows replicas that an empty copy is not a valid state of the database.
     pub(super) async fn write_content(
         &self,
         database: LocalId,
@@ -442,7 +443,7 @@ impl<'a> Leader<'a> {
         Ok(is_large.then(|| set_setting(ORIGIN, database, origin)))
     }
 
-    /// Step 1, for a copy of another database. An erasure of that one either fails this, or finds the copy listed.
+    /// Lists a copy of another database as unfinished (step 1). A concurrent erasure of the source fails this, or finds the copy.
     async fn list_copy(&self, new: &NewDatabase) -> Result<Creation<'a>, Failure> {
         let creation = self.list_unfinished(&new.create).await?;
         erasures::refuse_erased(&*self.catalogue, new.source).await?;
@@ -513,7 +514,7 @@ impl<'a> Leader<'a> {
     }
 }
 
-/// The request for a database that has the settings of `entry`.
+/// Builds the request to create a database with the settings of `entry`.
 pub(crate) fn with_settings_of(
     entry: &CatalogueEntry,
     name: String,
@@ -529,7 +530,7 @@ pub(crate) fn with_settings_of(
     }
 }
 
-/// What so many pages take in one transaction of the log.
+/// Returns the bytes that this many pages take in one transaction of the log.
 pub(super) fn logged_bytes(pages: usize) -> usize {
     pages * (PAGE_SIZE + 4)
 }
@@ -555,7 +556,7 @@ fn name_taken(failure: Failure, name: &str) -> Failure {
     }
 }
 
-/// The outcome is known even if that of the content is not: the database never gets its name.
+/// Turns an unknown outcome of writing the content into a definite failure, because the database never gets its name.
 pub(super) fn not_created(failure: Failure) -> Failure {
     if failure.kind != FailureKind::Unknown {
         return failure;

@@ -4,7 +4,7 @@
 //!    write in the answer.
 //! 2. One request per database at a time brings the [`PageLog`] to the newest state. The feed or the history says which
 //!    pages were written since. If neither knows, two new generations begin.
-//! 3. The catalogue records generations before a client hears of them.
+//! 3. The catalogue records generations before they are sent to a client.
 //! 4. The pages are read from a snapshot of that state, while other requests continue.
 
 use std::collections::BTreeSet;
@@ -32,9 +32,9 @@ use crate::pipeline::DatabaseHandle;
 /// The size of a frame's header: the page number, the database's page count if the frame ends a transaction, and sixteen
 /// unused bytes.
 const FRAME_HEADER_BYTES: usize = 24;
-/// Pages are handed over in pieces of about this.
+/// Pages are sent in pieces of about this size.
 const PIECE_BYTES: usize = 256 << 10;
-/// Bytes of history that are read at most to find out what was written. A database of that size is sent as fast.
+/// The most history that is read to find the changed pages. Sending a whole database of that size is as fast.
 const HISTORY_BYTES_MAX: u64 = 64 << 20;
 
 /// A database under the name by which clients know it.
@@ -73,7 +73,7 @@ impl Leader<'_> {
         let name = name.unwrap_or_default();
         let listed = |database| catalogue.get(database).is_some();
         let log = self.embedded.page_log(database, listed);
-        // While it is held, each change copies the whole catalogue.
+        // Release the catalogue early: while it is held, each update must clone it.
         drop(catalogue);
         if self.consensus.has_other_voters() && !self.confirm_by_lease(deadline).await {
             return Err(not_leading());
@@ -184,7 +184,7 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// The pages that were written between two states. `None`: that is not known any more.
+    /// Returns the pages that were written between two states, or `None` if the feed and the history no longer have them.
     async fn written(
         &self,
         database: LocalId,
@@ -209,7 +209,7 @@ impl Leader<'_> {
         })
     }
 
-    /// Puts generations on record, before any client hears of them.
+    /// Commits generations to the catalogue. This must happen before they are sent to any client.
     async fn record_generations(
         &self,
         named: &NamedDatabase,
@@ -220,7 +220,7 @@ impl Leader<'_> {
             |suffix, value| set_setting(EMBEDDED, format!("{}{suffix}", named.name), value);
         let mut settings = vec![setting("", generations)];
         settings.extend(beginning.map(|beginning| setting(GenerationRange::BEGINNING, beginning)));
-        // A move or a deletion passes the newest generation on. None may follow it here.
+        // A move or a deletion hands over the newest generation number, so this cell must not start another one afterwards.
         self.write_if_owned((named.handle.id(), named.handle.uuid()), settings, None)
             .await?;
         let refreshed = self.catalogue.refresh().await;

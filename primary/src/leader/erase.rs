@@ -1,10 +1,10 @@
-//! Erases a database: deletes it, and marks every local id that it ever had. Each voter then removes what it has of these.
+//! Erases a database: deletes it, and marks every local id that it ever had. Each voter then removes its data for those ids.
 //!
-//! The home's leader asks all cells, and keeps no state of its own. It repeats three steps until nothing is left to do, so a request
-//! that failed halfway is finished by the next one:
+//! The home cell's leader queries all cells, and keeps no state of its own. It repeats three steps until nothing is left to do, so a
+//! request that failed halfway is finished by the next one:
 //!
 //! 1. It gathers the records of the database, of its former UUIDs and of its branches ([`family`]).
-//! 2. It has each of them deleted that exists and is not to be kept.
+//! 2. It deletes those that still exist, except branches that are to be kept.
 //! 3. When none is listed any more, every cell marks its records. A cell without any marks the UUIDs, because its log may be older
 //!    than its records.
 //!
@@ -26,14 +26,14 @@ use tokio::time::sleep;
 use self::family::Family;
 use super::Leader;
 
-/// The leaders of other cells take a [`Question`] here.
+/// The path at which the leaders of other cells accept a [`Question`].
 pub(crate) const CELL_PATH: &str = "/tidemark/v1/cell/erasure";
 /// The time between two rounds while a move or a creation ends.
 const PAUSE: Duration = Duration::from_millis(200);
-/// A refusal names this many branches.
+/// The most branches that an error message lists.
 const NAMED_MAX: usize = 10;
 
-/// What the home asks a cell. The answer is a list of records, which is empty after a change.
+/// An erasure request from the home cell to a cell. The response is a list of records, empty for `Delete` and `Mark`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
@@ -58,7 +58,7 @@ impl Leader<'_> {
             .await
     }
 
-    /// An earlier database of the name may have been the same customer's, so the report names it.
+    /// Builds the erasure report. It also lists earlier databases of the same name, which may have had the same customer.
     async fn report(&self, family: &Family, deadline: Deadline) -> Result<Erasure, Failure> {
         let mut erasure = family.report();
         let named = self
@@ -157,7 +157,7 @@ impl Leader<'_> {
         })
     }
 
-    /// Step 1.
+    /// Gathers the records of the database, its former UUIDs and its branches from all cells (step 1).
     async fn family(&self, database: NamedDatabase, deadline: Deadline) -> Result<Family, Failure> {
         let mut uuids = BTreeSet::from([database.uuid]);
         loop {
@@ -187,7 +187,7 @@ impl Leader<'_> {
         Ok(records)
     }
 
-    /// Answers a question for this cell.
+    /// Handles an erasure request in this cell.
     pub(crate) async fn answer_erasure(&self, question: &Question) -> Result<Vec<Record>, Failure> {
         match question {
             Question::Find(name_or_id) => return self.records_named(name_or_id).await,
@@ -195,7 +195,7 @@ impl Leader<'_> {
             Question::Delete(uuids) => {
                 for uuid in uuids {
                     match self.delete(*uuid, None).await {
-                        // It is in another cell, or has just moved there.
+                        // The database is in another cell, or has just moved to one.
                         Err(failure) if failure.kind == FailureKind::NoDatabase => {}
                         deleted => _ = deleted?,
                     }
@@ -205,7 +205,7 @@ impl Leader<'_> {
                 let uuids = BTreeSet::from_iter(databases.iter().map(|it| it.uuid));
                 let mut records = self.records_about(&uuids).await?;
                 records.retain(|it| uuids.contains(&it.uuid));
-                // The first record of a local id counts.
+                // Add a fallback record for each UUID. Only the first record of a local id is stored.
                 records.extend(databases.iter().map(|it| {
                     Record::new(
                         LocalId::first(it.uuid),

@@ -12,7 +12,7 @@ impl Leader<'_> {
         // This waits until a new branch has its pages. A reader may stay for minutes, and would block the checkpoints of the origin.
         let (catalogue, handle) = self.open(step.database, deadline).await?;
         if step.action != Action::RollBack {
-            // A retry of a COMMIT must not hear that its transaction was undone, if an undeletion has brought it back.
+            // A retried COMMIT must not be reported as rolled back if it committed before the database was deleted and undeleted.
             self.check_not_written_before(&handle, Some(step.transaction))
                 .await?;
         }
@@ -38,7 +38,7 @@ impl Leader<'_> {
         };
         Ok(match outcome {
             StepOutcome::Done(rendered, position) => {
-                // A COMMIT ends here too. An answer does not say whether its request wrote.
+                // `of_read` also suits a COMMIT, because an answer does not show whether its request wrote.
                 let result = WriteResult::of_read(rendered, position);
                 StepResult::Answer(result.into_answer(catalogue.bookmark_key(), handle.id()))
             }

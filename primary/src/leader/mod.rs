@@ -1,10 +1,10 @@
-//! What only the leader does.
+//! The operations that only the leader performs.
 //!
 //! A [`Leader`] can be obtained only while this node serves, and stands for that one term. So its methods neither take a
 //! term nor check the role when they begin. The term can still end during a request:
 //!
 //! - A write carries the term, and the writer and the log refuse it in any other.
-//! - An answer that no commit vouches for is confirmed first, by the lease or by a majority.
+//! - Before an answer that involves no commit, leadership is confirmed, by the lease or by a majority.
 //!
 //! [`start`] prepares a term, and [`query`] is the path of most requests.
 
@@ -54,7 +54,7 @@ use crate::recovered_cell::RESTORED_FILE;
 
 pub(crate) use self::embedded::pull_timed_out;
 
-/// The parts of a voter that its leaders use, and the state that outlasts a term.
+/// The parts of a voter that it uses while it leads, and the leader state that outlasts a term.
 #[derive(Debug)]
 pub(crate) struct LeaderResources {
     config: Arc<PrimaryConfig>,
@@ -69,7 +69,7 @@ pub(crate) struct LeaderResources {
     pub(crate) cluster: Arc<Cluster>,
     /// The databases that requests are creating now.
     pub(crate) creating: Mutex<HashSet<LocalId>>,
-    /// The names of those that are copies of templates.
+    /// The names of the databases that are being created from templates.
     copying_names: Mutex<HashSet<String>>,
     /// Whether this node began with restored databases, and has not served yet.
     is_restored: AtomicBool,
@@ -139,7 +139,7 @@ impl Leader<'_> {
         self.tracker.term() == Some(self.term)
     }
 
-    /// Waits until this leader has checked that its cell was not replaced. The wait leaves a quarter of the deadline.
+    /// Waits until this leader has checked that its cell was not replaced. Uses at most 3/4 of the remaining time.
     pub(crate) async fn passes_check(&self, deadline: Option<Deadline>) -> bool {
         if self.tracker.check.has_passed(Some(self.term)) {
             return true;
@@ -187,7 +187,7 @@ impl Leader<'_> {
         Ok((catalogue, handle))
     }
 
-    /// Asks the leaders of all other cells a question that versions before 0.3.0 do not know, and fails unless all answer.
+    /// Sends a request that needs version 0.3.0 or later to the leaders of all other cells. Fails unless all respond.
     pub(crate) async fn ask_other_cells<A: DeserializeOwned>(
         &self,
         path: &str,
@@ -224,7 +224,7 @@ impl Leader<'_> {
     }
 }
 
-/// A confirmation that ran out of time is no sign that another node leads.
+/// Turns a failed leadership confirmation into a timeout if the deadline has passed, since this node may still lead.
 fn unless_late(leads: bool, deadline: Deadline) -> Result<bool, Failure> {
     if !leads && deadline.has_passed() {
         return Err(timed_out(deadline.limit));

@@ -28,7 +28,7 @@ use crate::catalogue::is_pending;
 use crate::failures::{read_failure, shut_down, within};
 use crate::pipeline::{DatabaseHandle, WriteResult};
 
-/// How long a bookmark from before a recovery waits for the history of another cell.
+/// Timeout for checking a bookmark from before a recovery against another cell's history.
 const OTHER_CELL_WAIT: Duration = Duration::from_secs(2);
 
 impl Leader<'_> {
@@ -49,7 +49,7 @@ impl Leader<'_> {
         let handle = match self.databases.get(database) {
             Some(handle) => handle.named(Some(uuid))?,
             None => {
-                // Otherwise each new database would copy the whole catalogue, while this one opens.
+                // Release the catalogue while this database opens. Otherwise each concurrent creation would have to clone it.
                 drop(catalogue);
                 let handle = self.databases.handle_as(database, Some(uuid)).await?;
                 catalogue = self.catalogue.require()?;
@@ -68,7 +68,7 @@ impl Leader<'_> {
             return Ok(None);
         };
         let key = *catalogue.bookmark_key();
-        // Otherwise a move's decision would copy the whole catalogue, while this write waits for it.
+        // Release the catalogue. Otherwise a move that this write waits for would have to clone it to commit its decision.
         drop(catalogue);
         let answer = |written: WriteResult, delivered| Answer {
             delivered,
@@ -97,8 +97,9 @@ impl Leader<'_> {
         Ok(Some(answer(written, delivered)))
     }
 
-    /// Step 2. Returns the bookmark's sequence number, or `None` if this node may no longer lead. The next write gets a higher
-    /// number. That matters if the bookmark is from before the recovery of a lost cell, whose numbers may have gone further.
+    /// Checks the request's bookmark (step 2). Returns its sequence number, or `None` if this node may no longer lead. The next write
+    /// gets a higher number. That matters if the bookmark is from before the recovery of a lost cell, whose numbers may have gone
+    /// further.
     pub(super) async fn check_bookmark(
         &self,
         catalogue: &Catalogue,
@@ -114,7 +115,7 @@ impl Leader<'_> {
             .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string()))?;
         let check = || self.check_reached(catalogue, handle, wanted, deadline);
         match check().await {
-            // It may come from a follower that applied the log sooner, or from a new leader that this node has not heard of.
+            // The bookmark may come from a follower that applied the log sooner, or from a newer leader. Confirm, and check again.
             Err(failure) if failure.kind == FailureKind::LostBookmark => {
                 if !unless_late(self.confirm_by_quorum(deadline).await, deadline)? {
                     return Ok(None);
@@ -135,7 +136,7 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<(), Failure> {
         if let Some(query) = catalogue.check_kept(handle.id(), wanted)? {
-            // A bookmark in a gap of the history passes, because most such bookmarks are sound.
+            // A bookmark in a gap of the history cannot be checked. It is accepted, because most of those are valid.
             let found =
                 Box::pin(within(deadline, self.ancestry(catalogue, query, deadline))).await?;
             if found == Lineage::Lacks {
@@ -160,7 +161,7 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Looks up a state from before a recovery, also in the cells that the database has left. One that is away counts as a gap.
+    /// Looks up a state from before a recovery, also in the database's former cells. An unreachable cell counts as a gap.
     async fn ancestry(
         &self,
         catalogue: &Catalogue,
@@ -180,7 +181,7 @@ impl Leader<'_> {
         found.map_or(Lineage::Unknown, Lineage::from)
     }
 
-    /// Step 3. Returns the freshness that the read gets, or `None` if this node may not answer it as the leader.
+    /// Confirms leadership for a read (step 3). Returns the read's freshness, or `None` if this node may no longer lead.
     async fn confirm_read(
         &self,
         handle: &DatabaseHandle,
@@ -217,7 +218,7 @@ impl Leader<'_> {
         })
     }
 
-    /// Step 4. Returns `None` if the writer has to run the request.
+    /// Runs the request on a read-only connection (step 4). Returns `None` if the writer has to run it.
     async fn read(
         &self,
         handle: &DatabaseHandle,
@@ -234,7 +235,7 @@ impl Leader<'_> {
             }
             Err(error) => read_failure(error, request.database, request.time_max()),
         };
-        // This may be the retry of a committed write, such as `CREATE TABLE`. The writer knows.
+        // A SQL error may come from retrying a committed write, such as `CREATE TABLE`. Let the writer check its request table.
         let may_be_a_retry =
             request.call.request.is_some() && request.call.rights.has(Right::Write);
         match failure.kind == FailureKind::Sql && may_be_a_retry {

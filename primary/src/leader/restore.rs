@@ -58,7 +58,7 @@ impl Leader<'_> {
         let (catalogue, handle, found) = self.find_past(uuid, at, deadline).await?;
         let permit = self.databases.begin_export()?;
         let state = self.history.open(&handle, &found, deadline).await?;
-        // The thread stops when this future is dropped.
+        // Dropping this future drops the progress counter, which cancels the SQL thread's work.
         let progress = Arc::new(AtomicU64::new(0));
         let advance = counter(&progress);
         let output = Box::new(move |piece| advance() && output(piece));
@@ -99,13 +99,13 @@ impl Leader<'_> {
                 return Failure::bad_request("a past state is read-only");
             }
             if matches!(error, ReadError::Storage(_)) && handle.database().damage().is_some() {
-                // A near state shares the damaged page. The next try rebuilds it from the history.
+                // A recent past state shares pages with the damaged live copy. A retry rebuilds the state from the history.
                 return read_failure(ReadError::Damaged { database }, uuid, limit);
             }
             read_failure(error, uuid, limit)
         })?;
         if found.stay.uuid != uuid {
-            // A session may continue with this bookmark. A state from before an undeletion is older than any that it can ask for.
+            // A session may continue with this bookmark, so a state from before an undeletion gets the oldest possible position.
             position = genesis_position();
         }
         Ok(
@@ -135,7 +135,7 @@ impl Leader<'_> {
         }
         let permit = self.databases.begin_export()?;
         let state = self.history.open(&handle, &found, deadline).await?;
-        // The thread stops when this future is dropped.
+        // Dropping this future drops the progress counter, which cancels the SQL thread's work.
         let progress = Arc::new(AtomicU64::new(0));
         let advance = counter(&progress);
         let compared = self.context.on_sql_thread(move || {
@@ -177,7 +177,7 @@ impl Leader<'_> {
         };
         within(one_step(deadline), handle.caught_up()).await??;
         self.check_not_written_before(&handle, call.request).await?;
-        // A restore that changes no page is not in the request table. Its retry must not undo the writes that follow.
+        // A restore that changes no page is not in the request table. Record it in the catalogue, or a retry could undo later writes.
         let unchanged = async |present| {
             if if_newest.is_some_and(|it| it != present) {
                 let text = format!(
@@ -199,7 +199,7 @@ impl Leader<'_> {
         if handle.database().position() == Some(position) {
             return unchanged(position).await;
         }
-        // The writer compares the hashes with its tip, so writes that arrive meanwhile are undone too.
+        // The writer compares the page hashes with its newest state, so writes that arrive meanwhile are undone too.
         let state = within(deadline, self.history.pages(&handle, &found, deadline)).await??;
         let deadline = for_commit(deadline, state.fetched_count());
         let previous = move |position| name(position).text().to_vec();
@@ -249,7 +249,7 @@ impl Leader<'_> {
     }
 }
 
-/// Returns a function that counts one step of a thread's work, and says whether the caller still waits for it.
+/// Returns a progress callback that increments `progress`, and returns false once the caller has dropped that counter.
 fn counter(progress: &Arc<AtomicU64>) -> impl Fn() -> bool + use<> {
     let progress = Arc::downgrade(progress);
     move || {

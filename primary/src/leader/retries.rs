@@ -10,7 +10,7 @@ use super::Leader;
 use crate::pipeline::DatabaseHandle;
 
 impl Leader<'_> {
-    /// Returns the statements that keep the answer to a request. They belong in the transaction that carries it out.
+    /// Returns the statements that store the answer for retries. They must commit in the request's own transaction.
     pub(super) fn record_answer(
         &self,
         request: Option<RequestId>,
@@ -32,7 +32,7 @@ impl Leader<'_> {
         let Some(request) = request else {
             return Ok(());
         };
-        // The catalogue has them before the database has its name, so they are read once.
+        // Read the earlier write ids only once: they are in the catalogue before the database gets its name.
         let earlier = match handle.earlier_writes.get() {
             Some(earlier) => earlier,
             None => {

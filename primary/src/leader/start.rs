@@ -1,9 +1,9 @@
 //! What a new leader does before it serves.
 //!
 //! 1. It waits until every writer has applied what earlier leaders committed. A read before that could miss a write.
-//! 2. It writes the catalogue if the cell is new, and reads it. A new cell with a home joins that cluster first.
-//! 3. If the cell was restored, it records that ([`crate::recovered_cell`]). One cell of several then waits until it has rejoined.
-//!    A rehearsal becomes a cluster of its own instead.
+//! 2. It writes the catalogue if the cell is new, and reads it. A new cell started with `--home` first joins that cluster.
+//! 3. If the cell was restored, it records that ([`crate::recovered_cell`]). In a cluster of several cells, it then waits until it
+//!    has rejoined. A rehearsal becomes a cluster of its own instead.
 //! 4. It removes the files of databases that were deleted while it was down.
 
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use crate::failures::not_leading;
 use crate::recovered_cell::{ENDS_FILE, RESTORED_FILE, read_ends, record_ends};
 
 impl LeaderResources {
-    /// Fails in a recovered cell that has yet to rejoin, and in one that was given up. Other cells may own what it lists.
+    /// Fails if this cell was recovered and has not rejoined, or was dropped from its cluster. Others may own its databases.
     pub(crate) fn check_rejoined(&self) -> Result<(), Failure> {
         if !self.is_restored.load(Ordering::Acquire) {
             return self.cluster.check_in_cluster();
@@ -43,7 +43,7 @@ impl LeaderResources {
             }
             begins
         });
-        // An earlier leader may have left incomplete databases.
+        // Wake the catalogue task, to clean up databases that an earlier leader left incomplete.
         self.context.catalogue_changed.notify_one();
         Ok(())
     }
@@ -72,7 +72,7 @@ impl Leader<'_> {
             .await
             .map_err(PrimaryError::catalogue)?;
         if changes.is_none() {
-            // An earlier version did not number the changes.
+            // Add the schema that numbers catalogue changes, which an earlier version lacked.
             self.record(vec![statement(CHANGES_SCHEMA, [])]).await?;
         }
         let (got, newest) = (position(), handle.newest());
@@ -109,7 +109,7 @@ impl Leader<'_> {
             return Ok(());
         }
         let ends = self.config.directory.join(ENDS_FILE);
-        // Without this file the ends are on record, or an earlier version made the restore.
+        // If the file is missing, the epoch ends are already in the catalogue, or an earlier version made the restore.
         if let Some(old) = read_ends(&ends)? {
             let next = self.context.feed.newest(LocalId::CATALOGUE);
             let next = next.ok_or_else(|| PrimaryError::catalogue("its position is not known"))?;
@@ -126,7 +126,7 @@ impl Leader<'_> {
             self.record(statements.map_err(PrimaryError::catalogue)?)
                 .await?;
         } else if self.check_rejoined().is_err() {
-            // No voter can join before this one serves, so the term lasts.
+            // The term cannot end during this wait, because no other voter can join before this node serves.
             self.cluster.wait_for_rejoin(self.term).await;
         }
         mark.remove_file().map_err(PrimaryError::Restored)?;

@@ -1,7 +1,7 @@
 //! Creates a database as a copy of a template, which may be in another cell.
 //!
-//! Unlike a branch, the copy reserves its name before it reads the template. From then on, a list by pattern has it. A rollout
-//! migrates the template and then lists the databases, so each copy either has the migration or is in that list.
+//! Unlike a branch, the copy reserves its name before it reads the template. From then on, listing databases by name pattern includes
+//! it. A rollout migrates the template and then lists the databases, so each copy either has the migration or is in that list.
 //!
 //! The content always goes through the log, so the copy's history does not depend on the template's.
 
@@ -30,7 +30,7 @@ struct Template {
     entry: CatalogueEntry,
 }
 
-/// While a request holds this, others for the same name wait, instead of making copies of which only one can stay.
+/// A lock on a database name. Other requests to create that name wait, instead of making duplicate copies.
 struct Turn<'a> {
     names: &'a Mutex<HashSet<String>>,
     name: &'a str,
@@ -80,7 +80,7 @@ impl Leader<'_> {
                 None => self.read_template(&template, deadline).await,
             }
         };
-        // Only now has the home certainly heard that an earlier database of this name is deleted.
+        // Check again: only after the reservation is the deletion of an earlier database of this name sure to be at the home cell.
         let ((), content) = tokio::try_join!(self.check_not_deleted(&from), read)?;
         let mut statements = Vec::new();
         if let Some((origin, pages)) = content {
@@ -106,7 +106,7 @@ impl Leader<'_> {
         }
     }
 
-    /// A new and empty database would hide that somebody has deleted a customer's by accident.
+    /// Refuses creation on first use if a database of this name was deleted: a new one would hide an accidental deletion.
     async fn check_not_deleted(&self, from: &FromTemplate) -> Result<(), Failure> {
         let name = &from.name;
         if !from.is_first_use || !self.cluster.was_deleted(self.term, name).await? {

@@ -1,8 +1,8 @@
 //! Brings a deleted database back from its history.
 //!
-//! It gets a new UUID. Each node learns of a deletion in its own time, and log entries of the old database must not pass
-//! for those of the new one. The catalogue records the former local id, under which the older history stays. Each undeletion
-//! removes the records whose history has expired.
+//! The database gets a new UUID. Nodes apply a deletion at different times, and log entries of the old database must not be mistaken
+//! for those of the new one. The catalogue records the former local id, under which the older history stays. Each undeletion removes
+//! the records whose history has expired.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use super::create::{NewDatabase, Plan, with_settings_of};
 use crate::failures::within;
 use crate::standstill::one_step;
 
-/// Former UUIDs that one undeletion takes off the record, at most.
+/// The most expired records of former UUIDs that one undeletion removes.
 const FORGOTTEN_MAX: usize = 100;
 
 impl Leader<'_> {
@@ -48,7 +48,7 @@ impl Leader<'_> {
             return Ok(Plan::Done(created));
         }
         let create = with_settings_of(&entry, name, entry.attributes.of_undeleted(uuid));
-        // A leader outside the jurisdiction may have no history of it.
+        // Check the region first: a leader outside the jurisdiction may have no history of the database.
         self.config.regions.check(&create, &self.config.region)?;
         let last = self.history.last_state(&entry).await?;
         let content = match last.position {
@@ -167,7 +167,7 @@ mod tests {
         primary.stop().await;
     }
 
-    /// At stake: the name of a database that 0.2.0 deleted without a record leads to its state at an earlier undeletion.
+    /// If 0.2.0 deleted a database without a record, its name must not silently resolve to its state at an earlier undeletion.
     #[tokio::test(flavor = "multi_thread")]
     async fn second_undeletion_warns_if_the_first_one_has_vanished() {
         let home = TempDir::new().unwrap();
@@ -191,7 +191,7 @@ mod tests {
         primary.stop().await;
     }
 
-    /// At stake: the writes were made elsewhere, and an empty database passes for all that there was.
+    /// If the writes were made elsewhere, an empty database must not be mistaken for the last state.
     #[tokio::test(flavor = "multi_thread")]
     async fn unwritten_database_comes_back_with_a_warning_if_it_did_not_end_here() {
         let home = TempDir::new().unwrap();

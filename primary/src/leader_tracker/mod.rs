@@ -1,4 +1,4 @@
-//! What this voter knows about who leads its cell: itself, another node, or none.
+//! Tracks which node leads this voter's cell: itself, another node, or none.
 
 mod quorum_contact;
 
@@ -17,7 +17,7 @@ pub(crate) use self::quorum_contact::timeouts_factor;
 use crate::config::PrimaryConfig;
 use crate::failures::not_leading;
 
-/// The pause that a client should make while no majority can be reached.
+/// The retry delay suggested to clients while no majority can be reached.
 pub(crate) const OUTAGE_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct LeaderTracker {
     /// The term in which this node serves: it leads, and has applied all that earlier leaders committed.
     pub(crate) serving: watch::Sender<Option<Term>>,
     pub(crate) contact: QuorumContact,
-    /// In a cluster of several cells, a leader that serves answers clients only once this has passed.
+    /// The check that this cell was not replaced. With several cells, a leader answers clients only once it has passed.
     pub(crate) check: Arc<ReplacementCheck>,
     stop: CancellationToken,
 }
@@ -73,7 +73,7 @@ impl LeaderTracker {
         }
     }
 
-    /// The leader, if it is another node, with the address that the cell knows.
+    /// Returns the leader with its advertised address, if it is another node.
     pub(crate) fn other_leader(&self) -> Option<LeaderInfo> {
         // A leader that has been silent for longer than an election takes no longer counts.
         if self.serves() || self.contact.election_wait().is_zero() {
@@ -87,7 +87,7 @@ impl LeaderTracker {
     pub(crate) fn upstream(&self) -> Option<String> {
         let leader = self.other_leader()?;
         let via = self.config.via.get(&leader.node);
-        // A voter that joins hears from the leader before it has the membership with its address.
+        // The address may be empty: a joining voter gets the leader's messages before the membership that has its address.
         Some(via.cloned().unwrap_or(leader.address)).filter(|url| !url.is_empty())
     }
 
@@ -129,7 +129,7 @@ impl LeaderTracker {
                 }
             }
         };
-        // The caller checks what came of the wait.
+        // Ignore a timeout: the caller checks whether there is a leader.
         let _ = timeout(limit.min(self.contact.election_wait()), led).await;
     }
 }

@@ -1,4 +1,4 @@
-//! When this node last heard from a majority. That tells an election, which is worth waiting for, from an outage.
+//! Tracks this node's last contact with a majority, to distinguish an election, which is worth waiting for, from an outage.
 //!
 //! A leader has contact while a majority answers it, and a follower while it hears from the leader. The value is polled
 //! from consensus, so it trails by up to [`POLL_EVERY`]. The contact may look older than it is, but never newer. No guarantee
@@ -16,14 +16,14 @@ use crate::sabotage;
 
 /// The time between two polls.
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// After this silence the leader's lease is about to end, and without it the leader proposes nothing.
+/// After this long without quorum contact, the leader's lease is about to end. Without a lease it proposes nothing.
 const LEASE_ENDS_AFTER: Duration = Duration::from_millis(450);
-/// After this silence another node may have been elected. It is the lease plus the shortest election timeout.
+/// After this long without quorum contact, another node may be elected: the lease plus the shortest election timeout.
 const ALONE_AFTER: Duration = Duration::from_millis(900);
-/// After this silence a successor should be serving. It allows for one more try than an election usually needs.
+/// After this long without quorum contact, a new leader should be serving. Allows for one extra election round.
 const ELECTED_AFTER: Duration = Duration::from_secs(2);
 
-/// Returns by how much the lease and the election timeouts are stretched: 1, unless a test must keep elections away on a busy
+/// Returns by how much the lease and the election timeouts are stretched: 1, unless a test must prevent spurious elections on a busy
 /// machine. It is no setting, because a lease is safe only if all voters agree on it.
 pub(crate) fn timeouts_factor() -> u32 {
     fail_point!("primary::long_timeouts", |factor: Option<String>| {
@@ -35,12 +35,12 @@ pub(crate) fn timeouts_factor() -> u32 {
 #[derive(Debug)]
 pub(crate) struct QuorumContact {
     begun: Instant,
-    /// Microseconds after `begun`, rounded down. It is atomic because every request reads it.
+    /// The time of the last contact, in microseconds after `begun`, rounded down. Atomic because every request reads it.
     last_us: AtomicU64,
 }
 
 impl QuorumContact {
-    /// Counts from now, so a node that starts waits for a leader as it would in an election.
+    /// Treats now as the last contact, so a starting node waits for a leader as it would during an election.
     pub(crate) fn new() -> Self {
         Self {
             begun: Instant::now(),
@@ -76,7 +76,7 @@ impl QuorumContact {
         if self.is_fresh() {
             return true;
         }
-        // The box keeps this future out of that of every read.
+        // Boxed, so that this rare path does not enlarge the future of every read.
         Box::pin(self.poll(consensus)).await;
         self.is_fresh()
     }

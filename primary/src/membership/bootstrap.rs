@@ -1,12 +1,12 @@
-//! How a cell of several voters begins.
+//! Bootstraps a cell of several voters.
 //!
-//! Every voter has the same list of first voters, and asks all others in rounds. The voter with the lowest id begins the
-//! cell when, in one round, all others answer with an empty log and the same list. The first membership has the
-//! incarnation of each. The others wait until it contacts them.
+//! Every voter has the same list of first voters, and asks all others in rounds. The voter with the lowest id initializes the cell
+//! when, in one round, all others answer with an empty log and the same list. The first membership has the incarnation of each. The
+//! others wait until it contacts them.
 //!
-//! All voters are needed once, because a new voter looks like one that has lost its disk. A majority of empty logs could
-//! be two nodes that voted, acknowledged entries and forgot them. A node stops if it finds that the cell has begun with
-//! its id and another incarnation.
+//! All voters are needed once, because a new voter looks like one that has lost its disk. A majority of empty logs could be two nodes
+//! that voted, acknowledged entries and lost them. A node stops if it finds that the cell has begun with its id and another
+//! incarnation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,9 +20,9 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::Membership;
 use crate::error::MembershipError;
 
-/// Time between two rounds of questions.
+/// The interval between two rounds of polling the other voters.
 const ASK_EVERY: Duration = Duration::from_millis(250);
-/// The log names the missing voters again after this many rounds.
+/// Log messages about missing voters repeat after this many rounds.
 const ROUNDS_SILENT: u32 = 120;
 
 /// This node, as the others should see it.
@@ -35,16 +35,16 @@ struct ThisNode<'a> {
 /// The decision after a round.
 #[derive(PartialEq, Eq, Debug)]
 enum Verdict {
-    /// A voter has not answered, or another voter is the one to begin.
+    /// A voter has not answered, or another voter must initialize the cell.
     Wait,
-    /// The cell has begun with this node: it will be contacted.
+    /// The cell is already initialized with this node as a member. The leader will contact it.
     Begun,
-    /// This node begins the cell with these members.
+    /// This node initializes the cell with these members.
     Begin(Vec<(NodeId, Member)>),
 }
 
 impl Membership {
-    /// Returns once the cell has begun with this node.
+    /// Returns once the cell is initialized with this node as a member.
     pub(super) async fn bootstrap(&self) -> Result<(), MembershipError> {
         let voters = self.first_voters();
         let here = ThisNode {
@@ -80,7 +80,7 @@ impl Membership {
         unreachable!("it asks for ever")
     }
 
-    /// Whether this node's log says who votes.
+    /// Whether this node's Raft log has a membership.
     pub(super) async fn has_begun(&self) -> Result<bool, MembershipError> {
         self.consensus.is_initialized().await.map_err(cannot_begin)
     }
@@ -142,7 +142,7 @@ fn decide(
                     ours: here.incarnation,
                 });
             }
-            // That voter may not have received the first membership yet.
+            // The responding voter may not have received the first membership yet.
             None if answer.members.is_empty() => {}
             None => {
                 let url = here.voters.iter().find(|voter| voter.node == answer.node);
@@ -224,7 +224,7 @@ mod tests {
         }
     }
 
-    /// Its answer in a cell of these ids and incarnations.
+    /// The answer of node `id` in an initialized cell whose members have these ids and incarnations.
     fn begun(id: u64, list: &[u64], members: &[(u64, u128)]) -> CellIntroduction {
         let member = |(id, incarnation): &(u64, u128)| CellMember {
             node: NodeId(*id),
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn wiped_voter_of_a_begun_cell_is_refused() {
         let cell = [(1, 7), (2, 20), (3, 30)];
-        // This holds for the lowest id too, which could otherwise begin the cell again.
+        // Even the voter with the lowest id is refused, which could otherwise initialize the cell again.
         let error = check(1, vec![begun(2, ALL, &cell), empty(3, ALL)]).unwrap_err();
         assert_eq!(
             error,

@@ -1,4 +1,4 @@
-//! This cell among others: its members as the home lists them, and the checks before a cell or a voter joins.
+//! Membership in a cluster of several cells: the voters reported to the home cell, and checks before a cell or voter joins.
 
 use async_trait::async_trait;
 use tidemark_catalogue::deletions::Deletion;
@@ -14,7 +14,7 @@ use crate::error::{MembershipError, PrimaryError};
 use crate::failures::not_leading;
 
 impl Membership {
-    /// Asks the home to admit this new cell. If it refuses for good, this node stops.
+    /// Asks the home cell to admit this new cell. A permanent refusal stops this node.
     pub(crate) async fn join_home(
         &self,
         cluster: &Cluster,
@@ -35,7 +35,7 @@ impl Membership {
         })
     }
 
-    /// Stops a node that is given a home, although its cell began a cluster of its own.
+    /// Stops a node that was started with `--home`, although its cell already founded a cluster of its own.
     pub(crate) fn check_home(&self) -> Result<(), PrimaryError> {
         let (Some(home), Some(catalogue)) = (&self.config.home, self.catalogue.get()) else {
             return Ok(());
@@ -48,7 +48,7 @@ impl Membership {
         Err(PrimaryError::Members(error.into()))
     }
 
-    /// In a cluster with cells, refuses an older voter, and one whose id another cell has. A rehearsal refuses all.
+    /// With several cells, refuses a joining voter that is too old or whose id another cell uses. A rehearsal refuses all joins.
     pub(super) fn check_joiner_among_cells(&self, join: &JoinRequest) -> Result<(), CellRefusal> {
         if self.config.is_rehearsal {
             return Err(CellRefusal::new(CellRefusalCode::BadRequest, REHEARSAL));
@@ -69,7 +69,7 @@ impl Membership {
         Err(CellRefusal::new(CellRefusalCode::IdUsed, text))
     }
 
-    /// Fails unless all members say now that they know cells, and all connected replicas have said so.
+    /// Fails unless all members, which are probed now, and all connected replicas report that they support several cells.
     async fn check_versions(&self) -> Result<(), Failure> {
         let answers = self.probe_members().await;
         let (mut older, mut silent) = (Vec::new(), Vec::new());
@@ -108,7 +108,7 @@ impl OwnCell for Membership {
     fn voters(&self) -> Result<Vec<CellVoter>, Failure> {
         let mut members = self.cell_members();
         if let [alone] = members.as_mut_slice() {
-            // The log has the address of its first start, which a lone voter is free to change.
+            // Use the configured address: the log has the one from the first start, which a lone voter is free to change.
             alone.url = self.config.this_member().1.address;
         }
         let voter = |CellMember {
@@ -129,7 +129,7 @@ impl OwnCell for Membership {
     }
 
     async fn begin_cells(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure> {
-        // No voter joins between the check and the commit.
+        // This lock keeps voters from joining between the version check and the commit.
         let _placement = self.placement.read().await;
         self.check_versions().await?;
         self.catalogue.write(statements, None, term).await?;

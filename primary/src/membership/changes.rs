@@ -24,15 +24,15 @@ use super::Membership;
 
 /// The most voters of a cell.
 const VOTERS_MAX: usize = 5;
-/// A learner that is at most this many entries behind gets its vote.
+/// A learner that is at most this many entries behind is promoted to voter.
 const LAG_MAX: u64 = 2048;
 /// A member that is silent for this long counts as down. It is several heartbeats, and longer than an election.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
-/// How long a change waits for one before it.
+/// How long a membership change waits for the previous one to end.
 const TURN_WAIT: Duration = Duration::from_secs(5);
-/// Time for one change of the membership.
+/// Timeout for one membership change.
 const CHANGE_WAIT: Duration = Duration::from_secs(8);
-/// Time for another voter to take over.
+/// Timeout for a leadership transfer.
 const TRANSFER_WAIT: Duration = Duration::from_secs(5);
 
 impl Membership {
@@ -81,7 +81,7 @@ impl Membership {
             fail::fail_point!("primary::before_join");
             let _placement = self.placement.write().await;
             self.record_join(request, term).await?;
-            // A database may have been listed since the first check.
+            // Check again: a database with a jurisdiction may have been created since the first check.
             self.refresh_for_check().await?;
             self.check_joiner(request)?;
             self.purge_log_for(request.node, request.region.as_ref())
@@ -202,7 +202,7 @@ impl Membership {
         Ok(leader.node)
     }
 
-    /// A leader cannot remove itself. It hands over, and the client asks its successor.
+    /// If this leader is the node to remove, transfers leadership and fails, so that the client retries at the successor.
     async fn hand_over_if_leaving(&self, leaving: NodeId) -> Result<(), CellRefusal> {
         if leaving != self.config.node {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Keeps this voter's [`SteadyClock`](tidemark_host::SteadyClock) at the cell's time.
 //!
-//! Each answer to a probe has the member's clocks, and the steps that are not in the catalogue yet. So the leader can record the
-//! steps of its predecessors too.
+//! Each answer to a probe has the member's clocks, and the clock steps (jumps) that are not in the catalogue yet. So the leader can
+//! record the steps of its predecessors too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::Membership;
 use crate::clock_file;
 
-/// The time between two checks for something to store or record.
+/// How often to check whether the clock's state must be stored, or its steps recorded.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 impl Membership {
@@ -29,7 +29,7 @@ impl Membership {
         let mut samples = Vec::new();
         for (answer, answered_ms) in answers.iter().filter(|(it, _)| !is_voter || votes(it.node)) {
             let Some(reading) = answer.clock.clone() else {
-                // A voter before 0.4.0 counts as one that has not answered.
+                // A voter older than 0.4.0 sends no clock reading, and is treated as if it had not answered.
                 continue;
             };
             self.clock.add_steps(&reading.steps);
@@ -48,7 +48,7 @@ impl Membership {
         }
     }
 
-    /// Asks a member for the cell's time, before this node joins and notes when its history begins.
+    /// Fetches the cell's time from a member, before this node joins and records the start time of its history.
     pub(super) async fn learn_time_from(&self, url: &str) {
         let asked_ms = self.clock.monotonic_ms();
         if let Ok(answer) = self.peers.introduction(url).await {
@@ -62,13 +62,13 @@ impl Membership {
             self.probe_members().await;
         }
         self.clock.note_leading();
-        // No other voter has checked this time, so a crash must not hide that it was used. An ordinary failover does not wait here.
+        // If no other voter has checked the time, persist it, so that a crash cannot hide its use. A normal failover skips this.
         if !self.clock.is_confirmed() || !self.consensus.has_other_voters() {
             self.store_clock().await;
         }
     }
 
-    /// Stores the clock's state, and records its steps in the catalogue, for ever.
+    /// Periodically stores the clock's state, and records its steps in the catalogue. Never returns.
     pub(super) async fn keep_clock_on_record(self: Arc<Self>) {
         loop {
             self.store_clock().await;
@@ -105,7 +105,7 @@ impl Membership {
         let Some((steps, term)) = steps.filter(|it| !it.is_empty()).zip(self.tracker.term()) else {
             return;
         };
-        // Histories and backups keep states for somewhat longer than they must.
+        // Keep clock steps beyond the retention, because histories and backups keep states somewhat longer than required.
         let kept = self.config.history.saturating_add(crate::config::HISTORY);
         let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
         let horizon_ms = self.clock.expiry_ms().saturating_sub(kept_ms);

@@ -1,4 +1,4 @@
-//! Keeps the leader informed of the voters' disks, and moves the leadership away from one that is full.
+//! Reports the voters' free disk space to the leader, and moves the leadership away from a voter whose disk is full.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use super::Membership;
 use crate::leader_tracker::timeouts_factor;
 use crate::pipeline::DiskRoom;
 
-/// The time between two looks at this node's disk.
+/// How often this node checks its free disk space.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long another voter must be the better leader. A leader's own work fills its disk for moments, and would do the same to its
-/// successor. Writes wait during a handover, so this is also the pause after one that has failed.
+/// How long disk space must favour another voter before a handover. A leader's own work fills its disk briefly, and would do the same
+/// to its successor. Writes wait during a handover, so this is also the pause after one that has failed.
 const HANDOVER_WAIT: Duration = Duration::from_secs(10);
-/// The same, if another program has filled the disk.
+/// Replaces `HANDOVER_WAIT` if another program has filled the disk.
 const URGENT_WAIT: Duration = Duration::from_millis(500);
-/// The shortest time between two probes that writes have asked for.
+/// The shortest interval between two probes of free disk space that writes trigger.
 const PROBE_PAUSE: Duration = Duration::from_millis(20);
 
 impl Membership {

@@ -15,13 +15,13 @@ use super::peers::PeerError;
 use crate::config::Join;
 use crate::error::MembershipError;
 
-/// Time between two questions.
+/// The interval between two join requests.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-/// The log repeats why the node waits after this many requests.
+/// The reason for waiting is logged again after this many join requests.
 const ASKS_SILENT: u32 = 60;
 
 impl Membership {
-    /// Returns once this node votes.
+    /// Joins the cell, and returns once this node is a voter.
     pub(super) async fn join(&self, join: &Join) -> Result<(), MembershipError> {
         if self.votes() {
             return Ok(());
@@ -78,7 +78,7 @@ impl Membership {
         unreachable!("it asks for ever")
     }
 
-    /// Whether this node votes, as far as its own log knows.
+    /// Whether this node is a voter, according to its own log.
     fn votes(&self) -> bool {
         let this = self.config.node;
         let members = self.consensus.members();
@@ -103,7 +103,7 @@ impl Targets {
         }
     }
 
-    /// A preferred URL is used once. The caller prefers it again if it answers.
+    /// Returns the next URL to try. A preferred URL is used once; the caller prefers it again if it responds.
     fn next(&mut self) -> String {
         self.preferred
             .take()

@@ -3,14 +3,14 @@
 //! 1. The leader puts each member's region on record in the catalogue. So it knows the region of a member that is down.
 //! 2. The leader lists a database with a jurisdiction only if all members lie in it. Branches and undeletions are listed in the
 //!    same way.
-//! 3. The leader takes a node in only if the node lies in the jurisdictions of all databases.
+//! 3. The leader admits a node only if the node lies in the jurisdictions of all databases.
 //! 4. A member whose region differs from its record checks the same before it accepts a message. Its own catalogue may be
 //!    old, so it asks the others. If none answers, it starts, and stops as soon as a leader reports such a database.
-//! 5. Deleted databases keep no node out, but their pages must not reach it. So the leader purges its log before it takes in
-//!    a node from outside a jurisdiction. The others do so when they see that learner, since one of them may lead next. The
+//! 5. Deleted databases do not block a node from joining, but their pages must not reach it. So the leader purges its log before it
+//!    admits a node from outside a jurisdiction. The others do so when they see that learner, since one of them may lead next. The
 //!    node does not fetch the history of such databases.
 //!
-//! The lock `placement` keeps 2 apart from 3 and from changes of the record.
+//! The lock `placement` keeps step 2 from running during step 3 or a change of the recorded regions.
 //!
 //! A member without a record is recorded where it is. So a cell can start although the first release left it with a member outside a
 //! jurisdiction, and so does a cell that was restored elsewhere. The leader warns, and so does `tidemark voters status`.
@@ -31,13 +31,13 @@ use tokio::time::sleep;
 use super::Membership;
 use crate::error::MembershipError;
 
-/// The time between two probes. It is far shorter than a connection is kept.
+/// The interval between probes of the members. It is far shorter than the idle timeout of their connections.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
-/// The time for a purge of the log, which checkpoints all open databases.
+/// Timeout for a purge of the log, which checkpoints all open databases.
 const PURGE_WAIT: Duration = Duration::from_secs(60);
 
 impl Membership {
-    /// Probes the members and keeps their regions on record, until this node must stop because it has moved.
+    /// Probes the members and records their regions. Returns when this node must stop, as after a forbidden change of region.
     pub(super) async fn watch_regions(self: Arc<Self>) {
         let (mut warned, mut purged_for) = (BTreeSet::new(), BTreeSet::new());
         loop {
@@ -110,7 +110,7 @@ impl Membership {
         Err(Failure::unavailable(text).retry_after(PROBE_EVERY))
     }
 
-    /// Refuses a node that must not hold all databases of the cell.
+    /// Refuses a joining node unless it is allowed to hold every database of the cell.
     pub(super) fn check_joiner(&self, request: &JoinRequest) -> Result<(), CellRefusal> {
         self.check_joiner_among_cells(request)?;
         let (node, jurisdictions) = (request.node, self.jurisdictions());
@@ -133,7 +133,7 @@ impl Membership {
             "node {node} is in region {region}, but the cell has databases of jurisdiction '{jurisdiction}', which does not \
              include {region}: join from a region within that jurisdiction"
         );
-        // A new code would not do: a node of the first release would not understand it, and would ask for ever.
+        // Reuse `BadRequest`: a node of the first release would not understand a new error code, and would retry for ever.
         Err(CellRefusal::new(CellRefusalCode::BadRequest, text))
     }
 
@@ -191,7 +191,7 @@ impl Membership {
     /// Refuses to start in a new region where some databases of the cell must not be.
     pub(super) async fn check_move_at_start(&self) -> Result<(), MembershipError> {
         if let Err(error) = self.refresh_for_check().await {
-            // A damaged catalogue is repaired later. Until then the leader's counts.
+            // A damaged catalogue is repaired later. Until then the region is checked against the leader's catalogue.
             tracing::debug!(%error, "the catalogue does not say where this node was");
             return Ok(());
         }
@@ -217,7 +217,7 @@ impl Membership {
         answers.iter().find(leads)?.location.clone()
     }
 
-    /// Checks this node's region against the record and the jurisdictions that a member knows.
+    /// Fails if this node's region differs from the one recorded in `known`, and is outside one of its jurisdictions.
     fn check_move(&self, known: &CellLocation) -> Result<(), MembershipError> {
         let region = &self.config.region;
         let recorded = known.recorded.get(&self.config.incarnation);
@@ -263,7 +263,7 @@ impl Membership {
         members.iter().filter_map(update).collect()
     }
 
-    /// Warns once of each member and jurisdiction.
+    /// Logs a warning for each member outside a jurisdiction, once per member and jurisdiction.
     fn warn_of_members_outside(&self, warned: &mut BTreeSet<(NodeId, String)>) {
         for member in self.cell_members() {
             for jurisdiction in member.outside {

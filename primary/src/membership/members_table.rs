@@ -1,8 +1,8 @@
 //! The catalogue's table `members`, which has every incarnation that ever was in the cell.
 //!
-//! The log's membership forgets the nodes that left. This table does not, so no id is used twice. The first leader writes
-//! the first members together with the catalogue. Later, a row is written before the node enters the membership, and
-//! `left_at` before it leaves. A member's region is a setting ([`super::jurisdictions`]).
+//! The log's membership drops the nodes that left. This table does not, so no id is used twice. The first leader writes the first
+//! members together with the catalogue. Later, a row is written before the node enters the membership, and `left_at` before it
+//! leaves. A member's region is a setting ([`super::jurisdictions`]).
 
 use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::members::{self, set_region};
@@ -25,7 +25,7 @@ impl Membership {
         statements
     }
 
-    /// Whether a catalogue lists this node. One that does also has the ends of the restore that began this cell.
+    /// Whether `catalogue` lists this node as a member. If so, it also has the epoch ends of the restore that began this cell.
     pub(crate) fn is_member_in(&self, catalogue: &Catalogue) -> bool {
         let member = catalogue.member(self.config.node);
         member.is_some_and(|member| member.incarnation == self.config.incarnation)

@@ -1,4 +1,4 @@
-//! Who is in the cell: how the cell begins, how nodes join and leave, and how the leader hands over.
+//! Cell membership: how the cell is bootstrapped, how nodes join and leave, and how the leader hands over.
 //!
 //! ```text
 //! empty log ── alone ────────────> the node begins the cell itself
@@ -9,9 +9,9 @@
 //!
 //! Invariants:
 //!
-//! - A node id always names the same life of one data directory. The membership in the log has each member's incarnation,
-//!   and the catalogue's table `members` has every incarnation there ever was. A node that comes with a known id and
-//!   another incarnation is refused and stops, because it may have forgotten a vote or an entry.
+//! - A node id always names the same data directory, identified by its random incarnation. The membership in the log has each
+//!   member's incarnation, and the catalogue's table `members` has every incarnation there ever was. A node that comes with a known
+//!   id and another incarnation is refused and stops, because it may have lost a vote or an entry.
 //! - The catalogue records a join or a removal before the log's membership changes. If the leader dies in between, the
 //!   next one repeats the change, and no id is forgotten.
 
@@ -54,7 +54,7 @@ use crate::leader_tracker::LeaderTracker;
 const JOINING_FILE: &str = "joining";
 const JOINING_TEXT: &[u8] = b"This node was made to join a cell. It begins none of its own.\n";
 
-/// This node's dealings with the other members of its cell.
+/// Manages this node's membership, and its communication with the other members of its cell.
 #[derive(Debug)]
 pub(crate) struct Membership {
     config: Arc<PrimaryConfig>,
@@ -63,7 +63,7 @@ pub(crate) struct Membership {
     databases: Arc<Databases>,
     catalogue: Arc<CatalogueView>,
     clock: Arc<SteadyClock>,
-    /// The state of that clock in its file. The lock is held while the file is written.
+    /// The clock state last written to the clock file. The lock is held while the file is written.
     stored_clock: Mutex<ClockState>,
     peers: Peers,
     /// Held while the membership changes.
@@ -79,7 +79,7 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// `votes` is the client that carries the votes.
+    /// `votes` is the client for Raft's vote requests. Probes share its connections.
     pub(crate) fn new(
         config: Arc<PrimaryConfig>,
         environment: &Environment,
@@ -117,7 +117,7 @@ impl Membership {
             .send_modify(|first| _ = first.get_or_insert(Arc::new(error)));
     }
 
-    /// Begins the cell, finds it or joins it. Steps that need other nodes continue in `tasks`.
+    /// Bootstraps or joins the cell, if necessary. Steps that need other nodes continue in `tasks`.
     pub(crate) async fn start(self: &Arc<Self>, tasks: &Tasks) -> Result<(), PrimaryError> {
         if !self.consensus.is_initialized().await? {
             self.remember_joining()?;
@@ -148,8 +148,8 @@ impl Membership {
         Ok(())
     }
 
-    /// A directory that was made to join a cell must never begin one, even if the configuration changes. The other cell
-    /// may already know it.
+    /// Writes or checks the `joining` marker. A directory that was made to join a cell must never bootstrap one, even if the
+    /// configuration changes, because it may already be a member.
     fn remember_joining(&self) -> Result<(), PrimaryError> {
         let path = self.config.directory.join(JOINING_FILE);
         if self.config.join.is_some() {

@@ -15,7 +15,7 @@ use crate::error::MembershipError;
 
 /// The time between two checks of this node's own log.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// While its log lists it, the node asks the leader after this many checks: every 10 s.
+/// While its own log lists it as a member, the node queries the leader once per this many checks: every 10 s.
 const CHECKS_PER_QUESTION: u32 = 5;
 
 impl Membership {

@@ -18,24 +18,24 @@ use tidemark_protocol::{NodeId, Region};
 
 use crate::config::PrimaryConfig;
 
-/// Time for a node to introduce itself.
+/// Timeout for fetching a node's description.
 const INTRODUCTION_WAIT: Duration = Duration::from_secs(2);
-/// The time for a leader to answer a join. It exceeds the leader's own limits.
+/// Timeout for a join request. It exceeds the leader's own timeouts.
 const JOIN_WAIT: Duration = Duration::from_secs(20);
-/// Every node signs its answer at this path, even if it is not ready.
+/// Every node's response at this path names its region and id in a header, even if the node is not ready.
 const READY_PATH: &str = "/ready";
-/// Largest answer: a few members.
+/// The size limit of a response, which lists at most a few members.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Debug)]
 pub(super) struct Peers {
     client: PeerClient,
-    /// Keeps its connections, and shares them with the votes.
+    /// The client with pooled connections, which it shares with Raft's vote requests.
     kept: PeerClient,
     via: HashMap<NodeId, String>,
 }
 
-/// Another node did not do what it was asked.
+/// A request to another node failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
     /// The node was not reached, or did not answer as a member of a cell does.
@@ -56,13 +56,13 @@ impl Peers {
         connector: &Arc<dyn Connector>,
         kept: PeerClient,
     ) -> Self {
-        // This client is rarely used, so the other end would have closed most kept connections.
+        // Pool no connections: this client is rarely used, so the peer would have closed most of them.
         let client = PeerClient::new(&config.cluster_secret, connector, 0);
         let via = config.via.clone();
         Self { client, kept, via }
     }
 
-    /// Where `node` is reached from here.
+    /// Returns the URL by which this node reaches `node`: its `via` override, or else `url`.
     pub(super) fn way<'a>(&'a self, node: NodeId, url: &'a str) -> &'a str {
         self.via.get(&node).map_or(url, String::as_str)
     }
@@ -80,7 +80,7 @@ impl Peers {
         call(url, self.kept.get(url, CELL_PATH), INTRODUCTION_WAIT).await
     }
 
-    /// The region of a node of a version 0.1.0. It names its region only in the header with which it signs answers.
+    /// Fetches the region of a node that runs 0.1.0, which reports it only in the `SERVED_BY` response header.
     pub(super) async fn signed_region(&self, node: NodeId, url: &str) -> Option<Region> {
         let request = self.kept.get(url, READY_PATH);
         let answer = request.exchange(INTRODUCTION_WAIT, ANSWER_BYTES_MAX);
@@ -90,7 +90,7 @@ impl Peers {
         region.parse().ok()
     }
 
-    /// Asks for a vote.
+    /// Sends a request to join the cell as a voter.
     pub(super) async fn join(
         &self,
         url: &str,
@@ -116,7 +116,7 @@ async fn call<A: DeserializeOwned>(
         Err(PeerHttpError::Refused(answer)) => answer,
         other => return other.map_err(|error| silent(error.to_string())),
     };
-    // Without a refusal, something else listens there, or an older version.
+    // If the body does not parse as a refusal, the server is another program or an older version.
     let refusal = serde_json::from_slice(answer.body());
     let leader = answer.headers().get(LEADER);
     Err(PeerError::Refused {

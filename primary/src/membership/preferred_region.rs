@@ -1,10 +1,10 @@
 //! Moves the leadership to the region that the operator wants: `--lead-in`.
 //!
-//! The leader hands over to a voter that is [wanted](is_wanted) and has kept up for some time. Under load a distant voter always
+//! The leader hands over to a voter that is [preferred](is_wanted) and has kept up for some time. Under load a distant voter always
 //! lacks the newest entries. So it keeps up if it answers, and has at each check what the leader had at the check before.
 //!
-//! The leadership never goes round in a circle, however the voters are configured: it goes only to a voter that has no other wish,
-//! and from there at most to one that names its own region, where it stays. If a handover fails, or the leadership comes back
+//! The leadership never goes round in a circle, however the voters are configured: it goes only to a voter that prefers no other
+//! region, and from there at most to one that names its own region, where it stays. If a handover fails, or the leadership comes back
 //! at once, the leader waits twice as long before the next one.
 
 use std::collections::BTreeMap;
@@ -20,11 +20,11 @@ use super::Membership;
 
 /// The time between two checks of the voters. A voter that is silent for as long does not keep up.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The wait grows to this multiple at most.
+/// The backoff between handovers grows to at most this multiple of `lead_in_wait`.
 const WAIT_FACTOR_MAX: u32 = 16;
 
 impl Membership {
-    /// Hands over whenever this node leads and another voter should.
+    /// Transfers leadership whenever this node leads and a voter in the preferred region has kept up.
     pub(super) async fn follow_lead_in(self: Arc<Self>) {
         let mut serving = self.tracker.serving.subscribe();
         let wait = self.config.lead_in_wait;
@@ -47,7 +47,7 @@ impl Membership {
             };
             tracing::info!(%to, "a voter in the region of lead-in has kept up");
             match self.hand_over_to(to).await {
-                // The tracker trails consensus.
+                // Wait until the leader tracker, which lags behind consensus, shows that the term has ended.
                 Ok(_) => drop(serving.wait_for(|now| *now != Some(term)).await),
                 Err(error) => tracing::warn!(%error, %to, "leadership was not handed over"),
             }
@@ -60,7 +60,7 @@ impl Membership {
         self.transfer_to(Some(to)).await
     }
 
-    /// Waits until a wanted voter has kept up for `wait`. `None`: the term has ended.
+    /// Waits until a voter in the preferred region has kept up for `wait`. Returns `None` if the term ends first.
     async fn wanted_successor(&self, term: Term, wait: Duration) -> Option<NodeId> {
         let mut kept_up_since = BTreeMap::new();
         loop {
@@ -93,7 +93,7 @@ impl Membership {
     }
 }
 
-/// Whether `voter` should lead instead of `leader`: one of the two names the voter's region, and neither names another.
+/// Whether `voter` should lead instead of `leader`: the `lead_in` of one names the voter's region, and neither names another.
 fn is_wanted(leader: &CellMember, voter: &CellMember) -> bool {
     let wishes = [&leader.lead_in, &voter.lead_in];
     voter.voter

@@ -1,6 +1,6 @@
-//! What the members know of each other: their regions and clocks, where each wants the leader, and the round trips between them.
+//! Probes the other members for their regions, clocks, preferred leader regions and round-trip times.
 //!
-//! Every member regularly probes every other one. The probes share their connections with the votes, so an election finds
+//! Every member regularly probes every other one. The probes share their connections with Raft's vote requests, so an election finds
 //! these open. The answers stay in memory; [`super::jurisdictions`] records the regions in the catalogue.
 
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ use super::Membership;
 
 /// Time for a member to answer, also on a new connection with TLS.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
-/// Number of round trips of which the shortest counts. The others may include a handshake or a busy moment.
+/// How many round-trip samples are kept. The shortest is reported, as others may include a handshake or a load spike.
 const SAMPLES: usize = 5;
 /// Number of round trips that must be measured before one is reported.
 const SAMPLES_MIN: usize = 2;
@@ -28,9 +28,9 @@ pub(crate) struct MemberReport {
     region: Option<Region>,
     lead_in: Option<Region>,
     backup: Option<bool>,
-    /// What that member measured.
+    /// The round-trip times that the member measured to its peers.
     its_round_trips: Vec<RoundTrip>,
-    /// What this node measured, the newest last.
+    /// The round-trip times that this node measured to the member, the newest last.
     round_trips: VecDeque<Duration>,
 }
 
@@ -114,7 +114,7 @@ impl Membership {
         self.probed.lock().get(&node)?.region.clone()
     }
 
-    /// The region in which a member wants the leader.
+    /// Returns a member's preferred region for the leader.
     pub(super) fn lead_in_of(&self, member: &MemberStatus) -> Option<Region> {
         if member.node == self.config.node {
             return self.config.lead_in.clone();
@@ -122,7 +122,7 @@ impl Membership {
         self.probed.lock().get(&member.node)?.lead_in.clone()
     }
 
-    /// Whether a member makes a backup, if it has said so.
+    /// Whether a member makes a backup. `None` if it has not reported that.
     pub(super) fn has_backup(&self, node: NodeId) -> Option<bool> {
         if node == self.config.node {
             return Some(self.config.backup.is_some() && !self.config.history.is_zero());

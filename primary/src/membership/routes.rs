@@ -21,9 +21,9 @@ use tokio::time::timeout;
 
 use super::Membership;
 
-/// Largest request: ids and a URL.
+/// The size limit of a request body, which has only ids and a URL.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// Time for a request to come in whole.
+/// Timeout for receiving a request body.
 const REQUEST_WAIT: Duration = Duration::from_secs(5);
 
 impl Membership {

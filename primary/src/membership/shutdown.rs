@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Membership;
 
-/// The time for admitted requests to get their answers.
+/// How long a shutdown waits for in-flight writes to be answered.
 const IN_FLIGHT_WAIT: Duration = Duration::from_secs(2);
-/// Time for another voter to take over.
+/// Timeout for the leadership transfer.
 const TRANSFER_WAIT: Duration = Duration::from_secs(2);
 /// The time between two checks of the writes in flight.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
@@ -68,7 +68,7 @@ impl Membership {
     /// Waits until every admitted write has its answer.
     async fn writes_answered(&self) {
         loop {
-            // After this, every queued write is proposed or refused.
+            // Drain the writers, so that every queued write is proposed or refused.
             let handles = self.databases.all();
             join_all(handles.iter().map(|handle| handle.drained())).await;
             if self.consensus.metrics().in_flight == 0 {

@@ -34,7 +34,7 @@ impl Membership {
             node: self.config.node,
             incarnation: self.config.incarnation,
             voters: self.first_voters(),
-            // This fails only if consensus has failed. No node may then begin a cell on this answer.
+            // If consensus has failed, report `true`, so that no node bootstraps a cell because of this answer.
             initialized: self.consensus.is_initialized().await.unwrap_or(true),
             term: leadership.term,
             leading: leadership.leading,

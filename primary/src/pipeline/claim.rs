@@ -1,4 +1,4 @@
-//! The claim on a queued request.
+//! Lets a client cancel a queued request until the writer begins it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -24,7 +24,7 @@ use crate::metrics::Metrics;
 /// The state that all writers of a node share.
 #[derive(Debug)]
 pub(crate) struct PipelineContext {
-    /// Consensus starts after the databases are open, and is set here then.
+    /// Set once consensus has started, which is after the databases are opened.
     pub(crate) consensus: OnceLock<Consensus>,
     /// The newest state of the catalogue that this node has read.
     pub(crate) catalogue: RwLock<Option<Arc<Catalogue>>>,
@@ -44,7 +44,7 @@ pub(crate) struct PipelineContext {
     pub(crate) disk_room: DiskRoom,
     pub(crate) floods: Floods,
     pub(super) database_bytes_max: Option<u64>,
-    /// Writers run on threads outside the runtime.
+    /// A handle to the async runtime, for writers, which run on threads outside it.
     pub(super) runtime: Handle,
     pub(crate) metrics: Metrics,
 }
@@ -88,7 +88,7 @@ impl PipelineContext {
         }
     }
 
-    /// Runs a job that blocks on a SQL thread.
+    /// Runs a blocking job on a SQL thread.
     pub(crate) async fn on_sql_thread<A: Send + 'static>(
         &self,
         job: impl FnOnce() -> A + Send + 'static,
@@ -97,7 +97,7 @@ impl PipelineContext {
         done.ok_or_else(shut_down)
     }
 
-    /// Ends the node, because its memory and its files may differ.
+    /// Shuts the node down with a fatal error, because its state in memory may differ from its files.
     pub(crate) fn fail(&self, reason: String) {
         tracing::error!(reason, "this node cannot go on");
         self.fatal.send_if_modified(|fatal| {

@@ -3,9 +3,9 @@
 //! 1. The move takes the write lock, once all earlier writes are committed. Later writes wait.
 //! 2. From the proposal of the decision to its outcome, the database is *in doubt*. If the move ends without that outcome,
 //!    no write runs for the rest of the term.
-//! 3. Once the catalogue shows the database as given, the waiting writes fail as if it were deleted.
+//! 3. Once the catalogue shows the database as moved, the waiting writes fail as if it were deleted.
 //!
-//! The marks of 2 and 3 are not in the writer, because a database that sleeps or is repaired gets a new one.
+//! The flags for steps 2 and 3 are kept outside the writer, because a database that is reopened or repaired gets a new writer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use crate::sabotage;
 
 /// A deletion waits this long for the writes that have begun. A long statement must not hold it up.
 const LAST_WRITES_WAIT: Duration = Duration::from_secs(2);
-/// The time between two looks at those writes.
+/// How often a deletion checks whether the writes in flight have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// The databases of this node that are given to another cell or may be, and those that are being deleted.
+/// The databases whose writes are blocked because they have moved to another cell, may have moved, or are being deleted.
 #[derive(Debug, Default)]
 pub(crate) struct Departures {
-    /// Whether `marks` has any. Every write reads this.
+    /// Whether `marks` lists any database. Every write reads this, to avoid taking the lock.
     any: AtomicBool,
     marks: Mutex<Marks>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Departures {
 struct Marks {
     given: BTreeSet<LocalId>,
     in_doubt: BTreeMap<LocalId, Term>,
-    /// A database is here once for each request that deletes it.
+    /// The databases being deleted, with one entry for each running delete request.
     deleting: Vec<LocalId>,
 }
 
@@ -67,7 +67,7 @@ impl Departures {
         self.change(|marks| marks.given = given);
     }
 
-    /// A deletion records the ids of the last writes, so none may follow them.
+    /// Blocks new writes until the guard is dropped. A deletion records the ids of the last writes, so none may follow them.
     pub(crate) fn stop_for_deletion(&self, database: LocalId) -> Deleting<'_> {
         self.change(|marks| marks.deleting.push(database));
         Deleting {
@@ -121,7 +121,7 @@ impl Departures {
 pub(crate) struct HoldRequest {
     term: Term,
     granted: Option<oneshot::Sender<Result<State, Failure>>>,
-    /// It closes when the hold ends.
+    /// This channel closes when the hold is released.
     wanted: oneshot::Sender<()>,
 }
 
@@ -135,7 +135,7 @@ impl HoldRequest {
         if let Some(granted) = self.granted.take_if(|_| is_settled) {
             let position = writer.owner.position().ok_or_else(not_leading);
             let held = writer.may_run(self.term).and(position);
-            // The caller may be gone.
+            // Ignore a failed send: the caller may have been cancelled.
             let _ = granted.send(held.map(|at| (at, writer.owner.page_hashes())));
         }
         !self.wanted.is_closed()
@@ -151,7 +151,7 @@ pub(crate) struct WriterHold {
 }
 
 impl WriterHold {
-    /// Step 1. It queues like a write, so an open transaction or an import ends first. The caller sets the deadline.
+    /// Takes the write lock for a move (step 1). It queues behind open transactions and imports. The caller sets the deadline.
     pub(crate) async fn take(handle: Arc<DatabaseHandle>, term: Term) -> Result<Held, Failure> {
         let ((granted, held), (sender, wanted)) = (oneshot::channel(), oneshot::channel());
         let request = HoldRequest {
@@ -176,7 +176,7 @@ impl WriterHold {
 }
 
 impl Hold for WriterHold {
-    /// Step 2.
+    /// Sets or clears the flag that blocks writes while the outcome of the move is unknown (step 2).
     fn set_in_doubt(&self, is_in_doubt: bool) {
         let (database, term) = (self.handle.id(), self.term);
         self.handle.context.departures.change(|marks| {
@@ -192,7 +192,7 @@ impl Hold for WriterHold {
 impl Drop for WriterHold {
     fn drop(&mut self) {
         self.wanted.close();
-        // The lock advances after every job.
+        // Post an empty job, because the writer re-checks its write lock after every job.
         self.handle.post(|_| {});
     }
 }
@@ -204,7 +204,7 @@ impl DatabaseHandle {
         let ended = async {
             loop {
                 let (done, answer) = oneshot::channel();
-                // The caller may be gone.
+                // Ignore a failed send: the caller may have timed out.
                 let job =
                     move |writer: &mut Writer| _ = done.send(writer.propose_and_check_settled());
                 self.post(move |writer| writer.write_lock().when_free(job));
@@ -217,7 +217,7 @@ impl DatabaseHandle {
         timeout(LAST_WRITES_WAIT, ended).await.unwrap_or(false)
     }
 
-    /// Ends what clients have open on a database that was given away, and wakes the reads that wait for a newer state.
+    /// Ends the read transactions of a database that has moved away, and wakes the reads that wait for a newer state.
     pub(crate) fn dismiss_readers(&self) {
         self.read_transactions.end_all();
         self.notify_readers();

@@ -4,7 +4,7 @@
 //! So the leader keeps a margin ([`Space`]): it refuses writes that make a database larger first, and other writes much later.
 //! It never refuses those of the catalogue.
 //!
-//! Each follower reports its room when it is probed. The leader subtracts all that it has admitted and had not applied before
+//! Each follower reports its free space when it is probed. The leader subtracts all that it has admitted and had not applied before
 //! that probe. It treats its own disk alike.
 
 use std::cmp::Reverse;
@@ -26,33 +26,33 @@ use tokio::time::timeout;
 use super::context::PipelineContext;
 use crate::failures::full;
 
-/// A transaction is on a disk this often for a while: in the log, in the WAL, and in the database or a temporary file.
+/// How many copies of a transaction are briefly on disk: in the log, in the WAL, and in the database or a temporary file.
 const COPIES: u64 = 3;
-/// The leader looks at its disk again after transactions of this size.
+/// The leader checks its free disk space again after admitting this many bytes.
 const LOOK_EVERY_BYTES: u64 = 256 << 10;
 /// A follower that has been silent for longer does not count toward a majority.
 const SILENT_MAX: Duration = Duration::from_secs(2);
-/// The time for a probe that is under way, and for the next one.
+/// How long to wait for fresh disk reports: enough for a running probe and the next one.
 const PROBES_WAIT: Duration = Duration::from_secs(3);
-/// The followers must be able to grow by so many margins for a leader to hand over. Voters with equal disks differ by less, through
-/// their histories and temporary files, and the successor would soon be as full.
+/// The free space, in multiples of the safety margin, that followers need for a nearly full leader to hand over. Equal disks differ
+/// by less, through histories and temporary files, and the successor would soon be as full.
 const PLENTY_MARGINS: u64 = 5;
-/// The same, if another program has filled the leader's disk.
+/// Replaces `PLENTY_MARGINS` if another program has filled the leader's disk.
 const URGENT_MARGINS: u64 = 2;
-/// The pause that a client should make until the leader has new reports.
+/// The retry delay suggested to clients while the leader awaits new disk reports.
 const SOON: Duration = Duration::from_millis(100);
 
-/// What the leader knows of the disks of its cell.
+/// The leader's accounting of free disk space on the voters of its cell.
 #[derive(Debug)]
 pub(crate) struct DiskRoom {
     node: NodeId,
     /// The bytes of all transactions that were admitted, and of those among them that are applied or discarded.
     admitted: AtomicU64,
     settled: AtomicU64,
-    /// `admitted` may grow to this without a look at the disks.
+    /// `admitted` may grow to this value before free space must be checked again.
     checked: AtomicU64,
     reports: Mutex<BTreeMap<NodeId, Report>>,
-    /// How often a probe was asked for, and for which of these wishes the last one began.
+    /// The number of probes requested. `probes_done` is the value that it had when the last finished probe began.
     pub(crate) probes_wanted: watch::Sender<u64>,
     pub(crate) probes_done: watch::Sender<u64>,
     refusals: Counter,
@@ -102,7 +102,7 @@ impl DiskRoom {
         }
     }
 
-    /// Call this before a member is probed. The result takes its answer, which has no room before version 0.3.0.
+    /// Call before probing a member. Pass the returned callback the reported free space, which is `None` before version 0.3.0.
     pub(crate) fn begin_probe(&self, node: NodeId) -> impl FnOnce(Option<VoterRoom>) {
         let settled = self.settled.load(Relaxed);
         move |room| {
@@ -117,10 +117,10 @@ impl DiskRoom {
         }
     }
 
-    /// Waits until the followers have reported anew, or failed to.
+    /// Probes the followers for their free space, and waits until they have reported or failed to.
     pub(crate) async fn refresh(&self) {
         let (mut done, wanted) = (self.probes_done.subscribe(), self.ask_for_probe());
-        // The older reports then count.
+        // After a timeout, the older reports are used.
         let _ = timeout(PROBES_WAIT, done.wait_for(|done| *done >= wanted)).await;
     }
 
@@ -129,7 +129,7 @@ impl DiskRoom {
         *self.probes_wanted.borrow()
     }
 
-    /// Returns the reports of the other voters that answer, the best one first, and the size of a majority.
+    /// Returns the disk reports of the other responsive voters, the best first, and the size of a majority.
     fn followers(&self, consensus: &Consensus, grows: bool) -> (Vec<Report>, usize) {
         let mut voters = consensus.members().members;
         voters.retain(|member| member.voter);
@@ -139,8 +139,8 @@ impl DiskRoom {
         (self.ranked(voters, purged, grows), majority)
     }
 
-    /// Orders followers by their room. Those that the log no longer reaches come last: they help to commit only after they have
-    /// fetched the databases, for which their room may not suffice.
+    /// Orders followers by free space. Those that are behind the purged log come last: they help to commit only after they have
+    /// fetched the databases, for which their space may not suffice.
     fn ranked(
         &self,
         mut voters: Vec<MemberStatus>,
@@ -159,8 +159,8 @@ impl DiskRoom {
         Vec::from_iter(voters.iter().map(|it| report(it.node)))
     }
 
-    /// Whether another program must have filled the disk. This node's own temporary files stop well before. Transactions that are
-    /// not written yet do not count, because they would take as much from the next leader.
+    /// Whether another program must have filled the disk. This node's own temporary files are limited well before that point.
+    /// Transactions that are not written yet do not count, because they would take as much from the next leader.
     pub(crate) fn is_filled_by_another(consensus: &Consensus) -> bool {
         let own = consensus.present_disk_space();
         own.free < own.kept_from_temporary_files() / 4
@@ -178,7 +178,7 @@ impl DiskRoom {
         is_better.then(|| with_plenty[0].node)
     }
 
-    /// Keeps the followers that can grow by so many bytes, once they have all that is admitted.
+    /// Keeps the followers that have more than `bytes` free for growth after storing all admitted transactions.
     fn with_plenty(&self, mut followers: Vec<Report>, bytes: u64) -> Vec<Report> {
         let admitted = self.admitted.load(Relaxed);
         followers.retain(|it| {
@@ -187,10 +187,10 @@ impl DiskRoom {
         followers
     }
 
-    /// Returns the reports of this node and of the followers that complete a majority, and what this node has measured.
+    /// Returns the disk reports of this node and of the best followers that complete a majority, and this node's disk space.
     fn needed(&self, consensus: &Consensus, grows: bool) -> (Vec<Report>, Space) {
         let (settled, space) = (self.settled.load(Relaxed), consensus.disk_space());
-        // Without a majority the log refuses the write.
+        // Too few responsive followers are no error here: Raft refuses the write without a majority.
         let (mut needed, majority) = self.followers(consensus, grows);
         needed.truncate(majority - 1);
         needed.push(Report {
@@ -208,12 +208,12 @@ impl DiskRoom {
         needed.iter().all(|it| it.left(false, admitted).is_some())
     }
 
-    /// Fails unless a file of this size fits, which does not go through the log.
+    /// Fails unless the disks have space for a file of this size that is copied outside the log.
     pub(crate) fn check_copy(&self, consensus: &Consensus, bytes: u64) -> Result<(), Failure> {
         self.check(consensus, bytes.div_ceil(COPIES), true)
     }
 
-    /// Fails unless all that is admitted fits, of which the last `bytes` are in question.
+    /// Fails unless all admitted transactions fit on the disks. `bytes` is the size of the one being checked.
     pub(crate) fn check(
         &self,
         consensus: &Consensus,
@@ -288,7 +288,7 @@ impl DatabaseAdmission {
         )))
     }
 
-    /// Admits a transaction, which counts until it is settled or this is dropped.
+    /// Reserves disk space for a transaction, until it is applied or discarded, or `self` is dropped.
     pub(crate) fn take_room(&self, bytes: usize, grows: bool) -> Result<(), Failure> {
         let (room, bytes) = (&self.context.disk_room, bytes as u64);
         if room.admitted.fetch_add(bytes, Relaxed) + bytes > room.checked.load(Relaxed)
@@ -302,7 +302,7 @@ impl DatabaseAdmission {
         Ok(())
     }
 
-    /// Notes that transactions of at most so many bytes still await their commit.
+    /// Releases reserved disk space, except for the `pending_bytes` that still await their commit.
     pub(super) fn settle(&self, pending_bytes: usize) {
         let pending = pending_bytes as u64;
         let before = self.unsettled.fetch_min(pending, Relaxed);
@@ -322,7 +322,7 @@ impl Drop for DatabaseAdmission {
 impl Admission for DatabaseAdmission {
     fn admit(&self, growth: Growth) -> Result<(), Failure> {
         let grows = growth.pages_after > growth.pages_before;
-        // A past state comes back whatever the limit is now.
+        // A restore is exempt from the database's size limit.
         if grows && !growth.is_restore {
             self.check_size(growth.pages_after)?;
         }
@@ -343,7 +343,7 @@ mod tests {
 
     use super::*;
 
-    /// At stake: the leadership goes to a voter that the same transactions are about to fill.
+    /// Leadership must not go to a voter whose disk the transactions in flight are about to fill.
     #[test]
     fn a_follower_has_plenty_only_after_the_transactions_that_are_on_their_way() {
         let space = Space {
@@ -364,7 +364,7 @@ mod tests {
         assert_eq!(have_plenty(), 0);
     }
 
-    /// At stake: the leader fills the only follower that can commit, because the other one has room, but too little to catch up.
+    /// The leader must not fill the only follower that can commit, by counting on one with too little space to catch up.
     #[test]
     fn a_follower_that_the_log_no_longer_reaches_comes_last() {
         let room = DiskRoom::new(NodeId(1), Counter::default());

@@ -1,8 +1,9 @@
-//! Keeps a flood of writes to one database from delaying the requests of others.
+//! Keeps a burst of writes to one database from delaying the requests of others.
 //!
-//! One commit answers hundreds of writes. Their connections then all want the runtime at once, and a moment later so do their next
-//! requests. A request of another database would wait behind them. So these answers leave one at a time, and the runtime looks at
-//! its sockets in between. That costs the flood a fifth of its rate, so it is done only while other databases are in use.
+//! One commit answers hundreds of writes. Their connection tasks all become runnable at once, and a moment later so do their next
+//! requests. A request for another database would queue behind them. So these responses are paced: sent one at a time, with the
+//! runtime polling its sockets in between. That costs the burst a fifth of its throughput, so it is done only while other databases
+//! are in use.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,17 +13,17 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-/// So many answers take turns after a request of another database. A flood has them in about a second.
+/// How many responses are paced after a request for another database: about one second of a write burst.
 const ANSWERS_IN_TURN: u32 = 16 << 10;
-/// An answer leaves without its turn after this wait. Turns are slow while other work fills the runtime.
+/// The longest that pacing delays a response. Pacing is slow while other work saturates the runtime.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 
-/// Knows whether several databases of a node are in use.
+/// Paces the responses of a write burst while several databases of the node are in use.
 #[derive(Debug, Default)]
 pub(crate) struct Floods {
     /// A part of the id of the database that had the last request.
     last: AtomicU64,
-    /// The number of answers that have yet to take turns.
+    /// How many more responses will be paced.
     in_turn: AtomicU32,
 }
 
@@ -35,7 +36,7 @@ impl Floods {
         }
     }
 
-    /// Delays an answer of a database that has many writes in flight. `turn` is that database's, and has one permit.
+    /// Paces a response of a database that has many writes in flight. `turn` is that database's semaphore, with one permit.
     pub(super) async fn wait_for_turn(&self, turn: &Semaphore) {
         let count_down = |left: u32| left.checked_sub(1);
         if self

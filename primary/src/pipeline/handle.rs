@@ -39,9 +39,9 @@ use crate::metrics::Stage;
 
 /// How long a write that has begun waits beyond its deadline. SQL stops at the deadline and reports that a moment later.
 pub(crate) const GRACE: Duration = Duration::from_millis(100);
-/// A database with so many unanswered writes leaves the node's last places for requests to others, and its answers take turns.
+/// With this many writes in flight, a database's responses are paced, and it may not take the node's last request slots.
 const LONG_QUEUE: usize = 16;
-/// How many statements per database are remembered as writes.
+/// The size of each database's cache of statements that are known to write.
 const WRITES_KNOWN_MAX: usize = 1024;
 
 /// The result of a request.
@@ -56,7 +56,7 @@ pub(crate) struct WriteResult {
 }
 
 impl WriteResult {
-    /// The result of a request whose first try has written, and had these results.
+    /// The result for a retry whose first try committed a write with these `results`.
     pub(crate) fn of_retry(results: Bytes, position: Position) -> Self {
         Self {
             rendered: Rendered {
@@ -91,15 +91,15 @@ impl WriteResult {
     }
 }
 
-/// A committed transaction on its way to the writer.
+/// A committed transaction that is queued for the writer.
 #[derive(Debug)]
 pub(crate) struct CommittedWrite {
     pub(crate) transaction: Transaction,
-    /// This is `None` if the node has failed.
+    /// The memory reserved for the transaction. `None` if the node has failed.
     pub(crate) reservation: Option<Permit>,
 }
 
-/// The position after the last transaction that a handle was given. It can outlive the handle.
+/// The position after the last committed transaction queued for a database's writer. It can outlive the handle.
 pub(crate) type CommittedPosition = Arc<Mutex<Option<Position>>>;
 
 /// An open database.
@@ -127,7 +127,7 @@ pub(crate) struct DatabaseHandle {
     pub(super) permits: Arc<Semaphore>,
     answer_turn: Semaphore,
     pub(super) read_transactions: ReadTransactions,
-    /// Only the writer changes it.
+    /// The results of recent writes by request id, for deduplicating retries. Only the writer changes it.
     requests: Arc<Mutex<RequestTable>>,
     undecided: Undecided,
     /// The ids of the last writes to deleted databases that had this one's name.
@@ -221,9 +221,9 @@ impl DatabaseHandle {
         Arc::strong_count(&self.database) == 2
     }
 
-    /// Step 1. Runs statements as one transaction, and answers once that is committed. The write runs only in `term`, which
-    /// admitted it. `after` is the sequence number of the request's bookmark. If the future is dropped before the write
-    /// has begun, the write has no effect.
+    /// Runs statements as one transaction, and answers once it is committed (step 1 of the pipeline). The write runs only in `term`,
+    /// which admitted it. `after` is the sequence number of the request's bookmark. If the future is dropped before the write has
+    /// begun, the write has no effect.
     pub(crate) async fn write(
         &self,
         request: Execute,
@@ -251,7 +251,7 @@ impl DatabaseHandle {
         self.submit(Some(request), term, deadline, import).await
     }
 
-    /// Brings the database to a past state in one transaction. `answer` makes the answer from the position before.
+    /// Restores a past state in one transaction. `answer` builds the response from the position before the restore.
     pub(crate) async fn restore(
         &self,
         past: impl Into<PastPages>,
@@ -332,7 +332,7 @@ impl DatabaseHandle {
         }
         match tokio::time::timeout_at(expires + GRACE, outcome).await {
             Ok(Ok(Err(failure))) if failure.kind == FailureKind::Unavailable => {
-                // If a deletion has stopped the write, its outcome decides what the client hears.
+                // If a deletion blocked the write, wait for the deletion's outcome, which decides the error for the client.
                 let is_decided =
                     || self.is_deleted() || !self.context.departures.is_deleting(self.id);
                 Box::pin(poll_until(deadline.remaining(), is_decided)).await;
@@ -349,7 +349,7 @@ impl DatabaseHandle {
                 result
             }
             Ok(Err(_closed)) => {
-                // No other request may come that would notice a writer that has panicked.
+                // Check now whether the writer has panicked: there may be no later request to detect it.
                 if !self.drained().await {
                     self.writer_stopped(PostError::Poisoned);
                 }
@@ -369,9 +369,9 @@ impl DatabaseHandle {
         free == 0 || self.context.writes_in_flight_max - free >= LONG_QUEUE
     }
 
-    /// Step 4. Passes a committed transaction to the writer, in log order, once there is memory for it. The writer applies
-    /// it on a SQL thread, because a busy disk must not block the threads that serve reads. Writers release the memory as they
-    /// apply, and never wait for the state machine, so this cannot deadlock.
+    /// Passes a committed transaction to the writer (step 4 of the pipeline), in log order, once there is memory for it. The writer
+    /// applies it on a SQL thread, because a busy disk must not block the threads that serve reads. Writers release the memory as
+    /// they apply, and never wait for the state machine, so this cannot deadlock.
     pub(crate) async fn enqueue_committed(&self, transaction: Transaction) {
         let memory = &self.context.environment.budget.committed_bytes;
         let reservation = match memory.try_reserve(transaction.memory_bytes()) {
@@ -392,12 +392,12 @@ impl DatabaseHandle {
         if first {
             self.post(Writer::apply_committed);
         } else if self.strand.is_poisoned() {
-            // The job that was to take them is gone.
+            // The writer has panicked, so the job that would drain the inbox will never run.
             self.writer_stopped(PostError::Poisoned);
         }
     }
 
-    /// Returns `None` if the node has failed, because then the memory may never be released.
+    /// Awaits a memory reservation. Returns `None` if the node has failed, because then memory may never be released.
     async fn unless_fatal(&self, reserve: impl Future<Output = Permit>) -> Option<Permit> {
         let mut fatal = self.context.fatal.subscribe();
         tokio::select! {
@@ -420,7 +420,7 @@ impl DatabaseHandle {
         self.uuid.get().copied().unwrap_or(self.id.uuid_if_first())
     }
 
-    /// Returns the handle for a request that knows the database by `uuid`. Fails if its copy is damaged.
+    /// Records the `uuid` by which clients name the database, and returns the handle. Fails if the local copy is damaged.
     pub(crate) fn named(self: Arc<Self>, uuid: Option<DatabaseId>) -> Result<Arc<Self>, Failure> {
         if let Some(uuid) = uuid {
             self.uuid.get_or_init(|| uuid);
@@ -429,7 +429,7 @@ impl DatabaseHandle {
         Ok(self)
     }
 
-    /// Fails if no request may be answered from the files.
+    /// Fails if the local copy is damaged.
     pub(crate) fn check_intact(&self) -> Result<(), Failure> {
         if self.is_damaged()
             && let Some(cause) = self.damage()
@@ -461,7 +461,7 @@ impl DatabaseHandle {
         *self.newest.lock()
     }
 
-    /// Follows [`DatabaseHandle::newest`] without keeping the files open.
+    /// Returns a shared view of [`DatabaseHandle::newest`] that does not keep the files open.
     pub(crate) fn watch_newest(&self) -> CommittedPosition {
         self.newest.clone()
     }
@@ -471,7 +471,7 @@ impl DatabaseHandle {
         *self.newest.lock() = Some(committed);
     }
 
-    /// Empties the inbox. Each request in it is in the request table before it leaves.
+    /// Takes the committed transactions from the inbox, after adding their requests to the request table.
     pub(crate) fn take_committed(&self) -> Vec<CommittedWrite> {
         let mut inbox = self.inbox.lock();
         let mut requests = self.requests.lock();
@@ -506,7 +506,7 @@ impl DatabaseHandle {
     pub(crate) async fn mark_replaced(&self) {
         self.replaced.store(true, Ordering::Release);
         self.read_transactions.end_all();
-        // A writer that has panicked has already failed the node.
+        // Ignore the error: a writer that has panicked has already shut the node down.
         let _ = self.ask(Writer::mark_replaced).await;
     }
 
@@ -535,8 +535,8 @@ impl DatabaseHandle {
             .ok()
     }
 
-    /// Returns the requests that have begun and are not applied yet, and those that are. It does not wait for the writer,
-    /// which may be running a long statement. It looks in the order in which a request passes, so it misses none.
+    /// Returns the ids of the writes in flight, and the table of applied ones, without waiting for a busy writer. The stages are read
+    /// in the order in which a request passes through them, so none is missed.
     pub(crate) fn last_requests(&self) -> (Vec<RequestId>, TableSnapshot) {
         let mut begun = self.undecided.to_vec();
         let inbox = self.inbox.lock();
@@ -545,7 +545,7 @@ impl DatabaseHandle {
         (begun, self.requests.lock().snapshot())
     }
 
-    /// Reads those of these pages that can be read, even of a copy that is damaged or at an unknown position.
+    /// Reads the given pages, skipping unreadable ones. Works even on a copy that is damaged or at an unknown position.
     pub(crate) async fn readable(&self, pages: Vec<PageNo>) -> Vec<(PageNo, [u8; PAGE_SIZE])> {
         let read = self.ask(|writer| {
             let read = |page| {
@@ -602,7 +602,7 @@ impl DatabaseHandle {
         let strand = self.strand.clone();
         self.context.environment.threads.run(Box::new(move || {
             let result = catch_unwind(AssertUnwindSafe(work));
-            // A panic counts as the writer's. If the writer has stopped, its next job reports that.
+            // A panic in `work` is rethrown on the writer. If the writer has stopped, its next job reports that.
             let _ = strand.post(between_writes(|writer| {
                 then(writer, result.unwrap_or_else(|panic| resume_unwind(panic)))
             }));
@@ -611,7 +611,7 @@ impl DatabaseHandle {
 
     /// Waits until the writer has applied all that was committed before. Returns false if it has stopped.
     pub(crate) async fn drained(&self) -> bool {
-        // A new leader asks this of thousands of idle databases.
+        // Skip the queue if the writer is idle: a new leader calls this for thousands of idle databases.
         self.is_at_rest() || self.ask(|_| ()).await.is_ok()
     }
 
@@ -620,7 +620,7 @@ impl DatabaseHandle {
         self.damaged.load(Ordering::Acquire) || self.database.damage().is_some()
     }
 
-    /// The reason why no request is answered from the files, if there is one.
+    /// Describes the damage that keeps the local copy from serving requests, if any.
     pub(crate) fn damage(&self) -> Option<String> {
         let cause = match (self.database.damage(), self.database.position()) {
             (Some(cause), _) => cause,
@@ -635,13 +635,13 @@ impl DatabaseHandle {
         })
     }
 
-    /// Marks it as damaged, and adds to [`DatabaseHandle::damage`] what the operator can do.
+    /// Marks the local copy as damaged, and adds advice for the operator to [`DatabaseHandle::damage`].
     pub(crate) fn advise(&self, advice: String) {
         *self.advice.lock() = Some(advice);
         self.mark_damaged();
     }
 
-    /// The mark stays until the copy is replaced or the node restarts.
+    /// Marks the local copy as damaged, until it is replaced or the node restarts.
     pub(crate) fn mark_damaged(&self) {
         self.damaged.store(true, Ordering::Release);
     }
@@ -658,7 +658,7 @@ impl DatabaseHandle {
         let (done, answer) = oneshot::channel();
         self.post(move |writer| {
             let answer = question(writer);
-            // The caller may be gone.
+            // Ignore a failed send: the caller may have been cancelled.
             let _ = eager::scope(|| done.send(answer));
         });
         answer
@@ -688,7 +688,7 @@ impl DatabaseHandle {
                 .any(|statement| known.contains(&known.hasher().hash_one(&statement.sql)))
     }
 
-    /// Remembers that a request writes.
+    /// Caches that a statement writes. Requests with several statements are ignored.
     pub(crate) fn note_write(&self, statements: &[Statement]) {
         let [statement] = statements else { return };
         let mut known = self.writes_known.lock();
@@ -699,14 +699,14 @@ impl DatabaseHandle {
         known.insert(hash);
     }
 
-    /// Rolls back the interactive transaction of this name, if it is open.
+    /// Rolls back the interactive transaction with the id `name`, if it is open.
     pub(crate) fn abandon(&self, name: RequestId) {
         if !self.read_transactions.end(name) {
             self.post(move |writer| _ = writer.write_lock().roll_back(name));
         }
     }
 
-    /// Whether the files are not known to hold any transaction.
+    /// Whether the local copy has no transaction yet, or is at no known position.
     pub(crate) fn is_empty(&self) -> bool {
         let position = self.database.position();
         position.is_none_or(|at| at.seq == Seq::ZERO)
@@ -756,7 +756,7 @@ impl DatabaseHandle {
     pub(crate) fn hold_writer_next(&self) -> std::sync::mpsc::Sender<()> {
         let (held, released) = std::sync::mpsc::channel();
         self.post(move |_| {
-            // Nothing is ever sent.
+            // Nothing is ever sent, so this blocks until the sender is dropped.
             let _ = released.recv();
         });
         held

@@ -10,7 +10,7 @@
 //!    record to the archive, to [`DatabaseHandle::enqueue_committed`] within the node's budget, and to the replicas.
 //! 5. [`Writer::apply_committed`] applies all records that were committed meanwhile at once. Readers now see them. A
 //!    busy database writes their pages to the WAL later, each page once.
-//! 6. Only then does the writer send the answers. Those of a [flood](floods) leave one at a time.
+//! 6. Only then does the writer send the answers. During a [write burst](floods) they are sent one at a time.
 //!
 //! ```text
 //! applied <= committed <= proposed = tip        (per database, on the leader)

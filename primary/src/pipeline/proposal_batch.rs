@@ -100,7 +100,7 @@ impl ProposalBatch {
                     return;
                 };
                 match outcome {
-                    // The state machine passes it to the writer, in log order.
+                    // The state machine passes the committed transaction to the writer, in log order.
                     Proposed::Committed { index } => return spans::committed(&stage, index),
                     Proposed::Refused(why) => handle.refused(up_to, refused(&why)),
                     Proposed::Unknown => handle.lost(up_to),
@@ -110,7 +110,7 @@ impl ProposalBatch {
             let (term, bytes) = (executed.term, executed.transaction.encoded().len());
             let command = Command::Transaction(executed.transaction);
             match self.context.consensus.get() {
-                // No other write of this database follows it. A follower's last report may be too old for so much.
+                // A large transaction needs fresh disk reports. Proposing it later is safe: it blocks this database's other writes.
                 Some(consensus) if consensus.is_interleaved(bytes) => {
                     let (context, consensus) = (Arc::clone(&self.context), consensus.clone());
                     let handle = self.handle.clone();

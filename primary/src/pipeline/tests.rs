@@ -145,9 +145,8 @@ async fn wait_for_a_transaction_that_cannot_be_applied_fails() {
     assert_ne!(handle.database().position(), Some(positions[2]));
 }
 
-/// The third transaction is in the log before the second: it was built on one that was refused, whose retry
-/// then led to the very same state. It changed nothing when it came. After a crash the log repeats all three
-/// to files at whose position the third would fit.
+/// The log has the third transaction before the second: its base was refused, and a retry then produced the same state. So the third
+/// was refused too. After a crash the log replays all three onto files whose position now matches the third's base.
 #[test]
 fn refused_transaction_that_the_log_repeats_is_refused_again() {
     let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
@@ -200,8 +199,7 @@ fn refused_transaction_that_the_log_repeats_is_refused_again() {
     });
 }
 
-/// A writer that is slower than the log must not fill the memory; nor may the log stand still for ever because of
-/// a transaction that is larger than all the room there is.
+/// A writer that is slower than the log must not exhaust memory. Nor may a transaction larger than the whole budget block the log for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_waits_while_the_memory_budget_is_used_up() {
     let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
@@ -309,7 +307,7 @@ async fn bookmark_of_what_is_committed_and_not_applied_yet_is_not_lost() {
         let primary = Arc::clone(&primary);
         tokio::spawn(async move { primary.execute(sent(read)).await })
     };
-    // The first look at the bookmark ends before the writer has the second transaction.
+    // The first check of the bookmark ends before the writer has the second transaction.
     handle.has_queued(2).await;
     let behind = handle.hold_writer_next();
     drop(held);
@@ -365,7 +363,7 @@ async fn staleness(primary: &Primary, read: Execute) -> Option<Duration> {
     answer.delivered.staleness
 }
 
-/// The log may have what the readers do not see yet, and a replica may show that already.
+/// A committed transaction may be visible on a replica before the leader's readers see it.
 #[tokio::test(flavor = "multi_thread")]
 async fn plain_read_claims_to_miss_nothing_only_if_readers_see_all_that_was_committed() {
     let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
@@ -461,7 +459,7 @@ async fn write_whose_client_is_gone_before_it_begins_does_not_happen() {
     primary.stop().await;
 }
 
-/// Otherwise no client could write for a moment in each second.
+/// Otherwise each checkpoint would briefly stall all writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_answered_while_a_checkpoint_copies_the_wal() {
     let directory = TempDir::new().unwrap();
@@ -480,7 +478,7 @@ async fn writes_are_answered_while_a_checkpoint_copies_the_wal() {
     let large = "INSERT INTO t VALUES (zeroblob(3000000))";
     let asked_at = write(&handle, large, term).await.unwrap();
 
-    // The writer has its thread already: what it needs next is one for the copying.
+    // The writer already has its thread, so the next job that the gate blocks is the WAL copier.
     let held = handle.hold_writer().await;
     let persisted = handle.persist();
     gate.allow(0);
@@ -559,7 +557,7 @@ async fn the_last_places_for_requests_are_not_for_a_database_with_a_long_queue()
     let term = serving_after(&primary, Term(0)).await;
     let noisy = database(&primary).await;
     let quiet = database_in(&primary, "quiet", None).await;
-    // The writer stands still, so its writes queue.
+    // Block the writer, so that its writes queue.
     let (go_on, held) = std::sync::mpsc::channel::<()>();
     noisy.post(move |_| held.recv().unwrap());
     let mut queued = Vec::from_iter((0..16).map(|_| Box::pin(write(&noisy, "SELECT 1", term))));

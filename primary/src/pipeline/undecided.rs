@@ -6,7 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidemark_protocol::RequestId;
 
-/// A write is added before it checks that it may run. So a deletion either finds its id, or has stopped it.
+/// The request ids of writes in flight. A write is added before it checks that it may run, so a concurrent deletion either finds its
+/// id or blocks it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Undecided(Arc<Mutex<VecDeque<RequestId>>>);
 
@@ -34,7 +35,7 @@ impl Undecided {
 impl Drop for Begun {
     fn drop(&mut self) {
         let mut all = self.all.0.lock();
-        // Writes mostly end in their order, so this is the first one.
+        // Writes mostly end in order, so the search usually stops at the first entry.
         let at = all.iter().position(|it| *it == self.request);
         all.remove(at.expect("only this removes it"));
     }

@@ -1,4 +1,4 @@
-//! The one writer of a database. It executes on the tip, applies what is committed, and answers.
+//! The one writer of a database. It executes on the tip (the newest state, committed or not), applies what is committed, and answers.
 //!
 //! The steps that the comments name are those of [`super`].
 
@@ -42,7 +42,7 @@ pub(crate) const NOT_KEPT: Bytes = Bytes::from_static(b"[]");
 const SHORT_MAX: Duration = Duration::from_micros(500);
 /// With up to this many writes in flight, the writer's thread sends the answers itself. More would delay the queue.
 const FEW_MAX: usize = 4;
-/// The pause that a client should make before it retries after a passing failure.
+/// The retry delay suggested to clients after a transient failure.
 const SOON: Duration = Duration::from_millis(50);
 
 /// A client that waits for the answer to a write.
@@ -51,13 +51,13 @@ pub(crate) struct Waiter {
     pub(super) answer: oneshot::Sender<Result<WriteResult, Failure>>,
     /// The write's place in the queue. It is `None` if the client only asks how an earlier try ended.
     pub(super) _permit: Option<OwnedSemaphorePermit>,
-    /// This is set once a write with a request id begins.
+    /// Lists the write's request id as in flight, from the time that the write begins.
     pub(super) _begun: Option<Begun>,
 }
 
 impl Waiter {
     fn send(self, answer: Result<WriteResult, Failure>) {
-        // The caller may be gone.
+        // Ignore a failed send: the client may have disconnected.
         let _ = self.answer.send(answer);
     }
 }
@@ -66,7 +66,7 @@ impl Waiter {
 #[derive(Debug)]
 pub(crate) struct PendingWrite {
     pub(super) request: Option<RequestId>,
-    /// The term in which the leader admitted it.
+    /// The term in which the leader admitted the write.
     pub(super) term: Term,
     pub(super) waiter: Waiter,
     pub(super) spans: Spans,
@@ -78,12 +78,12 @@ pub(crate) type Execution = (Rendered, Option<Transaction>);
 /// An executed request whose answer is held back until everything it saw is committed.
 #[derive(Debug)]
 pub(crate) struct InFlight {
-    /// The answer leaves when this position is applied.
+    /// The answer is sent once this position is applied.
     pub(super) up_to: Position,
     /// Whether the request made a transaction.
     pub(super) proposed: bool,
     pub(super) request: Option<RequestId>,
-    /// An error of SQLite is held back too, because it can depend on rows that are not committed.
+    /// The answer to send. A SQLite error is held back too, because it can depend on uncommitted rows.
     answer: Result<WriteResult, Failure>,
     waiters: Vec<Waiter>,
     since: Instant,
@@ -170,7 +170,7 @@ impl Writer {
         WriteLock { writer: self }
     }
 
-    /// Step 2. `after` is the sequence number of the request's bookmark.
+    /// Runs a write's statements (step 2 of the pipeline). `after` is the sequence number of the request's bookmark.
     pub(super) fn execute(
         &mut self,
         request: &Execute,
@@ -178,7 +178,7 @@ impl Writer {
         deadline: Deadline,
         write: PendingWrite,
     ) {
-        // This execution may be long, and so may those that follow.
+        // Propose an overdue batch first, because this execution and the following ones may be long.
         lock(&self.batch).propose_if_overdue();
         let Some(write) = self.unless_repeated(write) else {
             return;
@@ -249,7 +249,7 @@ impl Writer {
         }
     }
 
-    /// Looks a request up in the table. If the disk fails, the node ends, because it could not recognise retries any more.
+    /// Looks up a request in the request table. A disk error shuts the node down, as retries could no longer be detected.
     pub(super) fn committed(
         &self,
         request: RequestId,
@@ -263,7 +263,7 @@ impl Writer {
         })
     }
 
-    /// Answers from an earlier try of the same request, or joins it. Returns the waiter if there is none.
+    /// Answers a retry with its first try's result, or attaches it to that try if in flight. Otherwise returns the waiter.
     pub(super) fn earlier_try(
         &mut self,
         request: Option<RequestId>,
@@ -300,7 +300,7 @@ impl Writer {
             return Err(Failure::no_database(self.uuid()));
         }
         if self.replaced || self.context.term() != Some(term) {
-            // That term is over, and what the leader checked in it may no longer hold.
+            // The term that admitted the write is over, so the leader's checks may no longer hold.
             return Err(not_leading());
         }
         self.context
@@ -358,13 +358,13 @@ impl Writer {
         ran.map_err(|error| self.failure(error, request.time_max()))
     }
 
-    /// Turns an error of the engine into the client's failure, and ends the node if the files have failed.
+    /// Turns an error of the engine into the client's failure, and shuts the node down if the files have failed.
     pub(super) fn failure(&self, error: ExecuteError, limit: Duration) -> Failure {
         self.end_if_failed();
         execute_failure(error, self.uuid(), limit)
     }
 
-    /// Returns the id by which failures name the database. Without a handle no request waits for one.
+    /// Returns the UUID for error messages. The fallback is harmless: if the handle is gone, no request is waiting.
     fn uuid(&self) -> DatabaseId {
         let handle = self.handle.upgrade();
         handle.map_or(self.database.id().uuid_if_first(), |handle| handle.uuid())
@@ -425,7 +425,7 @@ impl Writer {
         }
     }
 
-    /// Step 3. It runs before every job but an execution, and before the writer becomes idle.
+    /// Proposes the batch (step 3 of the pipeline). Runs before every job but an execution, and before the writer goes idle.
     pub(crate) fn propose_batch(&mut self) {
         eager::scope(|| {
             let mut batch = lock(&self.batch);
@@ -441,7 +441,7 @@ impl Writer {
         });
     }
 
-    /// Runs whenever its thread leaves the writer.
+    /// Runs whenever the writer yields its SQL thread.
     pub(crate) fn pause(&mut self) {
         self.propose_batch();
         self.owner.disconnect_if_short();
@@ -453,14 +453,14 @@ impl Writer {
         !self.stalled && self.in_flight.is_empty()
     }
 
-    /// Step 5. Applies all transactions that were committed meanwhile at once.
+    /// Applies all newly committed transactions at once (step 5 of the pipeline).
     pub(crate) fn apply_committed(&mut self) {
         let Some(handle) = self.handle.upgrade() else {
             return;
         };
         let committed = handle.take_committed();
         if !committed.is_empty() {
-            // This node has no proposal in flight while the write lock is held, so these are another leader's.
+            // Roll back any open transaction. This node proposes nothing while one holds the lock, so another leader made these commits.
             self.write_lock().revoke();
         }
         // The memory is released when this function returns.
@@ -506,9 +506,9 @@ impl Writer {
                 ApplyFailure::Files(error) => {
                     self.context.fail(format!("database {database}: {error}"))
                 }
-                // Its repair is under way, and was reported.
+                // The damage was already reported, and the copy is being repaired.
                 ApplyFailure::Content(_) if was_damaged => {}
-                // A restart would not help.
+                // Keep the node running: a restart would not fix the copy's content.
                 ApplyFailure::Content(error) => {
                     tracing::error!(%database, %error, "committed transactions do not fit this copy");
                 }
@@ -549,7 +549,7 @@ impl Writer {
             return Ok(());
         }
         if acknowledged.is_some() {
-            // Answer these first: the other writes in flight fail below.
+            // Answer the writes just applied first, because all others in flight are failed below.
             handle.notify_readers();
             self.answer();
         }
@@ -579,7 +579,7 @@ impl Writer {
         }
     }
 
-    /// Step 6. Sends the answers whose state is applied.
+    /// Sends the answers whose state is applied (step 6 of the pipeline).
     fn answer(&mut self) {
         let Some(acknowledged) = self.owner.position() else {
             return;
@@ -600,7 +600,7 @@ impl Writer {
                 .answered(outcome.map_err(|failure| failure.kind.name()));
             let mut waiters = entry.waiters.into_iter();
             let first = waiters.next();
-            // The others are retries that came while the first try was in flight. Their own statements have not run.
+            // The other waiters are retries that arrived while the first try was in flight. Their own statements have not run.
             for retry in waiters {
                 let again =
                     |it: WriteResult| WriteResult::of_retry(it.rendered.results, it.position);
@@ -638,7 +638,7 @@ impl Writer {
 
     pub(crate) fn mark_replaced(&mut self) {
         self.write_lock().revoke();
-        // If the replacement fails, these files are opened again.
+        // Write out the dirty pages, because these files are reopened if the replacement fails.
         self.write_dirty_pages();
         self.replaced = true;
         self.fail_all(|entry| {
@@ -695,7 +695,7 @@ impl Writer {
         self.note_overlay();
     }
 
-    /// Ends the node at once if the files have failed. The database could neither apply commits nor let the log be purged.
+    /// Shuts the node down after a storage failure: the database could neither apply commits nor let the log be purged.
     pub(super) fn end_if_failed(&self) {
         if let Some(failure) = self.owner.failure() {
             let database = self.database.id();
@@ -733,8 +733,8 @@ fn execute_failure(error: ExecuteError, database: DatabaseId, limit: Duration) -
     }
 }
 
-/// SQLite's progress handler catches a panic of a proposal. The poisoned lock then stops the writer, whose batch may be half
-/// proposed.
+/// Locks the batch, and panics if it is poisoned. A proposal's panic can be caught by SQLite's progress handler, and must still stop
+/// the writer, whose batch may be half proposed.
 fn lock(batch: &Mutex<ProposalBatch>) -> MutexGuard<'_, ProposalBatch> {
     batch
         .lock()

@@ -36,9 +36,9 @@ async fn rest(time: Duration) {
     rest.await.unwrap();
 }
 
-/// Waits until so many of the writers that are held have a job waiting. Returns how many have one a moment later.
+/// Waits until `at_least` blocked writers have a queued job. Returns how many have one a moment later.
 ///
-/// Meanwhile the clock stands still, so the time for rounds never ends. The held writers keep it from jumping ahead.
+/// The clock is paused meanwhile, so no checkpoint round times out. The blocked writers keep it from auto-advancing.
 async fn asked(handles: &[Arc<DatabaseHandle>], at_least: usize) -> usize {
     let count = || handles.iter().filter(|handle| is_asked(handle)).count();
     tokio::time::pause();

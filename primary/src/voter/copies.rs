@@ -1,4 +1,4 @@
-//! A voter's copies, as change streams and watched queries see them.
+//! Gives change streams and watched queries access to a voter's databases.
 
 use std::sync::Arc;
 

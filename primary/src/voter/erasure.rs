@@ -1,7 +1,7 @@
-//! Removes what this voter has of the databases that its catalogue marks as erased, and reports what is left.
+//! Removes this voter's data of the databases that its catalogue marks as erased, and reports what is left.
 //!
-//! The files of a copy go with its deletion. After that comes the log, because a replay would bring the history back. Then comes the
-//! history, and last the backup, which the uploader cleans. Each step can be repeated, and a start repeats those that have not ended.
+//! A database's files are removed when it is deleted. The log is purged next, because a replay would bring the history back. Then the
+//! history is removed, and last the backup, by the uploader. Each step is idempotent, and unfinished steps repeat after a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,19 +19,19 @@ use super::Primary;
 use super::routes::answer_as_leader;
 use crate::leader::Leader;
 
-/// This file has the number of the newest erasure of which the log has nothing left.
+/// This file stores the number of the newest erasure whose data is completely purged from the log.
 const LOG_FILE: &str = "log.erased";
-/// The time for each step of removing entries from the log.
+/// Timeout for each step of removing entries from the log.
 const LOG_WAIT: Duration = Duration::from_secs(60);
-/// The least time between two rounds, so that erasures share the checkpoint which each round takes.
+/// The least time between two cleanup rounds, so that several erasures share one round's checkpoint.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The time after a round that has failed.
+/// The pause after a failed cleanup round.
 const FAILED_PAUSE: Duration = Duration::from_secs(10);
-/// A round follows after this time in any case. A history that was being fetched from another voter may have arrived.
+/// Cleanup also repeats at this interval, because history that was being fetched from another voter may have arrived.
 const AGAIN_AFTER: Duration = Duration::from_secs(1800);
 
 impl Primary {
-    /// Runs a round after each erasure. It never returns.
+    /// Removes the data of erased databases after each erasure, until the node stops.
     pub(super) async fn remove_erased(self: Arc<Self>) {
         let mut position = self.catalogue.position.subscribe();
         let newest = || self.catalogue.get().map_or(0, |it| it.erasures());
@@ -40,7 +40,7 @@ impl Primary {
             loop {
                 tokio::select! {
                     biased;
-                    // The voter holds the sender. The guard of the value must not be held while the catalogue is read.
+                    // Not `wait_for`: the channel's guard must not be held while the catalogue is read. The voter keeps the sender alive.
                     _ = async { while newest() <= done && position.changed().await.is_ok() {} } => {}
                     () = self.remains_found.notified(), if done > 0 => {}
                     () = sleep(AGAIN_AFTER), if done > 0 => {}
@@ -62,7 +62,7 @@ impl Primary {
 
     async fn remove_up_to(&self, number: u64) -> Result<(), Failure> {
         if self.erased_in_log().await? < number {
-            // After a start, the copy of the catalogue may be ahead of the log.
+            // Catch up first: after a restart, the local catalogue may be ahead of the applied log.
             self.history.caught_up().await;
             self.consensus.erase_log(LOG_WAIT).await.map_err(failed)?;
             let path = self.config.directory.join(LOG_FILE);
@@ -72,7 +72,7 @@ impl Primary {
         let Some(archive) = &self.history.archive else {
             return Ok(());
         };
-        // After a gap, the history's last catalogue may still list them. A recovery would then miss their content.
+        // Archive the current catalogue. After a gap, the archived one may list erased databases, which a recovery would not find.
         self.history.keep_last_state(LocalId::CATALOGUE).await?;
         let erased = erasures::local_ids(&*self.catalogue).await?;
         archive
@@ -154,7 +154,7 @@ impl Primary {
     }
 }
 
-/// Answers the home's question about an erasure, if this node leads the cell that is meant.
+/// Handles an erasure request from the home cell, if this node leads the addressed cell.
 pub(super) async fn answer_home(State(primary): State<Arc<Primary>>, request: Request) -> Response {
     let work = |leader, question| async move { Leader::answer_erasure(&leader, &question).await };
     answer_as_leader(&primary, request, work).await

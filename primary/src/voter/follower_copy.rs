@@ -1,8 +1,8 @@
 //! A follower's part of a read by bookmark. [`tidemark_replication::read`] lists the steps.
 //!
-//! The leader gets what this copy cannot answer: writes, bookmarks of a foreign or lost history, and reads of a damaged copy. It
-//! also gets what SQLite refuses, which may be a write that SQLite did not recognise as one. While no node leads, such a refusal
-//! is the answer, if it came from the state that was asked for and the request has no id.
+//! Requests that the local copy cannot answer are forwarded to the leader: writes, bookmarks of a foreign or lost history, and reads
+//! of a damaged copy. So is SQL that fails here, which may be a write that SQLite did not recognise as one. While no node leads, the
+//! SQL error is returned, if it came from the state that was asked for and the request has no id.
 //!
 //! No reader sees anything uncommitted here, because readers open only the real WAL. The writer applies to it only what was
 //! committed. What a deposed leader executed beyond that is in its overlay, which no reader sees and which is discarded. Positions
@@ -94,7 +94,7 @@ impl LocalCopy for FollowerCopy<'_> {
     }
 
     fn bad_bookmark(_: &Execute, _: Bookmark, _: BookmarkError) -> Declined {
-        // It may be of a newer database with the same name, which this catalogue lacks.
+        // The bookmark may belong to a newer database with the same name, which the local catalogue does not list yet.
         Declined::Forward(Why::Bookmark)
     }
 
@@ -122,7 +122,7 @@ impl LocalCopy for FollowerCopy<'_> {
             let is_of_old_epoch = matches!(request.read, ReadContract::Bookmark(_))
                 && self.position.is_some_and(|at| at.epoch > wanted.epoch);
             if is_of_old_epoch && !self.primary.membership.is_member_in(self.catalogue) {
-                // This catalogue may not say yet where that epoch ended.
+                // The local catalogue may not yet record where the bookmark's epoch ended.
                 return Err(Declined::Forward(Why::Bookmark));
             }
             if self.position.is_none_or(|at| !at.reached(&wanted)) {
@@ -192,7 +192,7 @@ impl LocalCopy for FollowerCopy<'_> {
 }
 
 impl FollowerCopy<'_> {
-    /// Whether the database has left this cell since the request came. The bookmark may be of its next cell.
+    /// Whether the database has left this cell since the request arrived. The bookmark may come from its new cell.
     fn has_left(&self) -> bool {
         let catalogue = self.primary.catalogue.get();
         catalogue.is_some_and(|it| it.cells().is_some() && it.owned(self.handle.id()).is_none())
@@ -218,13 +218,13 @@ impl FollowerCopy<'_> {
             if hopeless || self.has_left() || now >= until {
                 return Err(position);
             }
-            // The next round decides, whether this wait timed out or not.
+            // Ignore a timeout: the next iteration checks the deadline.
             let _ = timeout_at(until.min(now + LOOK_AGAIN), advanced).await;
         }
     }
 }
 
-/// Whether the leader might accept what SQLite refuses here.
+/// Whether SQL that failed on this follower might succeed on the leader.
 fn leader_may_accept(request: &Execute, wanted: Option<Position>) -> bool {
     // SQLite refuses a repeated CREATE TABLE before it knows that the statement writes.
     let may_be_a_retry = request.call.request.is_some();

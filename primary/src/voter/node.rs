@@ -31,7 +31,7 @@ use crate::failures::{shut_down, within};
 use crate::leader::Leader;
 use crate::leader_tracker::OUTAGE_WAIT;
 
-/// The pause after a majority has not answered in time, as on a busy machine.
+/// The pause before retrying a leadership confirmation that timed out, as may happen on a busy machine.
 const CONFIRM_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 #[async_trait]
@@ -62,7 +62,7 @@ impl Sql for Primary {
         match leader.execute(request, deadline).await {
             Ok(Some(answer)) => self.acknowledge(Executed::Answer(answer)).await,
             Ok(None) => forward(),
-            // The log refused it for lack of a majority, and would refuse a quick retry too.
+            // Raft refused the write for lack of a majority, and would refuse a quick retry too.
             Err(failure)
                 if failure.kind == FailureKind::Unavailable && self.election_wait().is_zero() =>
             {
@@ -140,7 +140,7 @@ impl Lists for Primary {
                 Some(entry) => entry
                     .is_visible()
                     .then(|| (entry.uuid, entry.name.clone()))?,
-                // A replay of the log brings back copies that have moved away, for a moment.
+                // Hide unlisted databases: a log replay briefly brings back copies that have moved to another cell.
                 None if self.catalogue.directory.has_cells() && id != LocalId::CATALOGUE => {
                     return None;
                 }
@@ -181,7 +181,7 @@ impl Lists for Primary {
     }
 
     async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
-        // What is committed holds in any term, so this node need not lead.
+        // A committed answer stays valid in every term, so this node need not lead.
         if self.catalogue.get().is_none() {
             return Ok(None);
         }
@@ -302,7 +302,7 @@ impl Health for Primary {
 }
 
 impl Primary {
-    /// Returns the leader if this node serves, now or after a running election. The wait leaves a quarter of the deadline.
+    /// Returns the leader if this node serves, now or after a running election. Waits at most 3/4 of the remaining time.
     async fn leader_soon(&self, deadline: Option<Deadline>) -> Option<Leader<'_>> {
         let mut leader = self.resources.leader();
         if leader.is_none() {
@@ -316,11 +316,11 @@ impl Primary {
         // Without a majority nothing commits, and a request would only queue behind the writes in flight.
         let (leader, contact) = (leader?, &self.tracker.contact);
         let has_quorum = contact.is_certainly_fresh(&self.consensus).await;
-        // The contact is also fresh if another leader has just been heard.
+        // Check the term too: a recent message from another leader also counts as fresh quorum contact.
         (has_quorum && leader.is_current()).then_some(leader)
     }
 
-    /// Lets an answer leave, unless the cell was replaced while the request ran. That takes a pause of this process.
+    /// Returns `answer`, or an unknown outcome if the cell may have been replaced while this process was paused mid-request.
     pub(super) async fn acknowledge<T>(&self, answer: T) -> Result<T, Failure> {
         let check = &self.tracker.check;
         if check.passes(None).await {
@@ -334,7 +334,7 @@ impl Primary {
 
     pub(super) async fn require_leader(&self) -> Result<Leader<'_>, Failure> {
         self.resources.check_rejoined()?;
-        // A majority may be silent for a moment. The router then tries a query again, but not an operation.
+        // Wait out a brief loss of quorum contact here, because the router retries queries but not operations.
         let (tracker, contact) = (&self.tracker, &self.tracker.contact);
         let is_settled = || contact.is_steady() || !tracker.serves();
         if !is_settled() {
@@ -344,12 +344,12 @@ impl Primary {
         leader.ok_or_else(|| self.tracker.no_leader())
     }
 
-    /// Returns the leader once a majority has confirmed it. Any operation may end without a commit, if only with a refusal,
-    /// and a deposed leader would take that answer from an old catalogue.
+    /// Returns the leader once a majority has confirmed it. Any operation may end without a commit, for example with an error, and a
+    /// deposed leader would base that answer on a stale catalogue.
     pub(super) async fn confirmed_leader(&self, deadline: Deadline) -> Result<Leader<'_>, Failure> {
         let confirmed = async {
             loop {
-                // This fails when the majority has been silent for long.
+                // This fails, and ends the loop, once quorum contact has been lost for long.
                 let leader = self.require_leader().await?;
                 if leader.confirm_or_time_out(deadline).await? {
                     return Ok(leader);

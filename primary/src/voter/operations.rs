@@ -23,7 +23,7 @@ impl Admin for Primary {
 }
 
 impl Primary {
-    /// Work that changes nothing ends at the deadline. A change is never given up halfway, so it minds the deadline itself.
+    /// Dispatches an operation. Reads are cancelled at the deadline. Changes must not stop halfway, so they check it themselves.
     fn work(&self, call: Call, operation: Operation) -> Work<'_> {
         let (deadline, request) = (Deadline::of(&call), call.request);
         let leader = move || self.confirmed_leader(deadline);
@@ -117,7 +117,7 @@ impl Primary {
     }
 
     async fn verify_copy(&self, database: DatabaseId) -> Result<Verification, Failure> {
-        // Hidden copies count too.
+        // Databases that are hidden from clients can be verified too.
         let local = self.catalogue.local(database);
         let is_listed = self
             .catalogue

@@ -1,12 +1,13 @@
 //! Records every replica that connects to this voter or to one of its replicas, and lists those of all cells.
 //!
-//! A leader welcomes a new replica only when its record is committed, so whichever node fails, no replica has a page without a record.
-//! It answers the next probe of a parent only when the children that the parent has named are recorded too. A replica that is on record does not wait,
-//! so it can follow while the leader's disk is full. Only a change of its URL or region is written later.
+//! A leader accepts a new replica only when its record is committed, so whichever node fails, no replica has a page without a record.
+//! It answers the next probe of a parent only when the children that the parent has named are recorded too. A replica that is on
+//! record does not wait, so it can follow while the leader's disk is full. Only a change of its URL or region is written later.
 //!
-//! Each cell keeps its own records, so they do not depend on the home. The home takes over those of a cell that it removes.
+//! Each cell keeps its own records, so they do not depend on the home cell. The home cell takes over those of a cell that it removes.
 //!
-//! A list may be incomplete after a loss, a recovery or an upgrade. It then has an entry that says so, until an operator has that forgotten.
+//! A list may be incomplete after a loss, a recovery or an upgrade. It then has an entry that says so, until an operator removes that
+//! entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,20 +31,20 @@ use super::routes::answer_as_leader;
 use crate::leader::Leader;
 use crate::replica_record::connections;
 
-/// A leader takes a [`Question`] of another voter here.
+/// The path at which a leader accepts a [`Question`] from another voter.
 pub(super) const QUESTION_PATH: &str = "/tidemark/v1/cell/replicas";
 /// The most replicas in one transaction.
 const BATCH_MAX: usize = 64;
-/// The time after a try that has failed.
+/// The pause after a failed attempt to record replicas.
 const FAILED_PAUSE: Duration = Duration::from_secs(2);
 
-/// What a leader is asked about the replicas of its cell. It answers with those that it knows afterwards.
+/// A request to a leader about its cell's replica records. The response is the resulting list of records.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Question {
     List,
     Record(Vec<ReplicaRecord>),
-    /// Forgets the replica with this id, unless it is connected.
+    /// Removes the record of the replica with this id, unless it is connected.
     Forget(String),
 }
 
@@ -52,7 +53,7 @@ impl Primary {
     pub(super) async fn record_replicas(self: Arc<Self>) {
         let mut unrecorded = self.arrivals.unrecorded.subscribe();
         let rounds = async {
-            // The voter holds the sender.
+            // The wait cannot fail, because the voter holds the sender.
             while unrecorded.wait_for(|all| !all.is_empty()).await.is_ok() {
                 let records = unrecorded.borrow().clone();
                 match self
@@ -72,7 +73,7 @@ impl Primary {
         self.stop.run_until_cancelled(rounds).await;
     }
 
-    /// This voter may have lost the lead since the replicas connected.
+    /// Records replicas at the current leader, which may no longer be the voter that they connected to.
     async fn record_at_leader(&self, replicas: Vec<ReplicaRecord>) -> Result<(), VoterError> {
         match self.tracker.upstream() {
             Some(url) => {
@@ -121,7 +122,7 @@ impl Primary {
         record(&self.require_leader().await?, &replicas).await
     }
 
-    /// Asks every cell, at the home, and fails unless all answer.
+    /// Sends a request about replicas from the home cell to every cell, and merges the lists. Fails unless all respond.
     pub(super) async fn ask_cells_of_replicas(
         &self,
         question: Question,
@@ -180,7 +181,7 @@ impl Primary {
                 leader.write_catalogue(statements, None).await?;
             }
         }
-        // A replica leaves these only once the table has it, so they are read first.
+        // Read the queue of unrecorded replicas before the table, so that one that is recorded meanwhile is not missed.
         let unrecorded = Vec::from_iter(self.arrivals.unrecorded.borrow().values().cloned());
         let mut all = [replicas::list(&*self.catalogue).await?, unrecorded].concat();
         if !replicas::is_complete(&*self.catalogue, epoch).await? {

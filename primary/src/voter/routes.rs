@@ -74,7 +74,7 @@ impl Primary {
     }
 }
 
-/// Answers another voter's question in JSON, if this node leads the cell that is meant.
+/// Handles another voter's JSON request, if this node leads the cell that the request addresses.
 pub(super) async fn answer_as_leader<'p, Q: DeserializeOwned, A: Serialize, F>(
     primary: &'p Primary,
     request: Request,
@@ -126,7 +126,7 @@ async fn stream(
     accepted.await.unwrap_or_else(|| refuse_replica(&primary))
 }
 
-/// A replica's questions about its states from before a restore.
+/// Accepts the WebSocket on which a replica checks whether its states from before a restore are in this cell's history.
 async fn ancestry(
     State(primary): State<Arc<Primary>>,
     headers: HeaderMap,

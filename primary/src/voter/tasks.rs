@@ -60,15 +60,15 @@ impl Primary {
         spawn_history_tasks(&self.history, tasks, &self.stop);
     }
 
-    /// A voter serves as soon as it knows the leader. But it cannot help to commit until it has the log, so a rollout must
-    /// wait for this before it stops the next voter.
+    /// Sets `caught_up` once this voter has applied the log. It takes requests earlier, but cannot help to commit until then, so a
+    /// rolling restart must wait for the flag before it stops the next voter.
     async fn catch_up(self: Arc<Self>) {
         while !self.stop.is_cancelled() {
             let committed = self.consensus.metrics().cell_committed;
             sleep(LAG_MAX).await;
             if committed.is_some() && self.consensus.metrics().applied >= committed {
                 self.caught_up.store(true, Ordering::Relaxed);
-                // The answers are remembered, so a branch stays out of the log even if a member is down by then.
+                // Cache now whether all members can copy branches locally, so that branches bypass the log even if a member is down later.
                 self.consensus.all_read_copies().await;
                 return;
             }
@@ -108,7 +108,7 @@ impl Primary {
         }
     }
 
-    /// Ends the streams of replicas, the moves and the open transactions too.
+    /// Stops serving as the leader, which also ends replica streams, moves and open transactions.
     fn stop_serving(&self) {
         self.tracker.serving.send_replace(None);
         for handle in self.databases.all() {
@@ -119,12 +119,12 @@ impl Primary {
     async fn persist_as_the_log_grows(self: Arc<Self>) {
         let mut tick = tokio::time::interval(PERSIST_CHECK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        // The growth counts and not the size, because a cell keeps much of its log for voters that were away.
+        // Measure the log's growth and not its size, because a cell retains much of its log for lagging voters.
         let mut persisted = 0;
         loop {
             tick.tick().await;
             let written = self.consensus.log_growth();
-            // The log and the WALs give their space back sooner if the disk has little.
+            // Purge sooner if the disk is low on space, to free the log and the WALs.
             let affordable = (self.consensus.disk_space().free / 8).max(PERSIST_BYTES_MIN);
             if written.saturating_sub(persisted) < self.config.persist_every_bytes.min(affordable) {
                 continue;

@@ -1,5 +1,5 @@
-//! What a voter that does not lead answers by itself, and what is left of a cell that has lost its majority:
-//! sessions go on, and what needs a leader is told promptly that there is none.
+//! What a follower answers locally, and what a cell without a majority still does: session reads continue, and requests that need a
+//! leader fail promptly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ async fn write(cell: &Cell, db: DatabaseId, n: i64) -> Bookmark {
         .bookmark
 }
 
-/// What this node answers by itself.
+/// Returns the node's local answer, or `None` if it would forward the request.
 async fn here(node: &Primary, execute: Execute) -> Option<Answer> {
     match node.execute(sent(execute)).await {
         Ok(Executed::Answer(answer)) => Some(answer),
@@ -52,7 +52,7 @@ fn served_by_primary(answer: &Answer) -> bool {
     results[0]["meta"]["served_by_primary"].as_bool().unwrap()
 }
 
-/// The bookmark with its last digits turned: readable, and not ours.
+/// Changes the bookmark's last digit, so that it parses but fails verification.
 fn forged(bookmark: Bookmark) -> Bookmark {
     let mut text = bookmark.to_string();
     let last = if text.ends_with('0') { "1" } else { "0" };
@@ -98,7 +98,7 @@ async fn followers_answer_sessions_and_hand_on_what_is_the_leaders() {
                 read: session,
                 ..named(7, request(db, "CREATE TABLE t(x)", &[]))
             },
-            // A newer state may have what it names.
+            // A newer state may have this table.
             Execute {
                 read: session,
                 ..request(db, "INSERT INTO later VALUES (1)", &[])
@@ -115,7 +115,7 @@ async fn followers_answer_sessions_and_hand_on_what_is_the_leaders() {
     }
 }
 
-/// Runs `work` by a clock that stands still. If it waits for any time to pass, it waits for ever.
+/// Runs `work` with a frozen clock. Returns `None` if it waits for a timer.
 async fn in_no_time<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
@@ -132,7 +132,7 @@ async fn in_no_time<T: Send + 'static>(
     outcome.ok().map(Result::unwrap)
 }
 
-/// Fails as unavailable, without waiting for an election or for its deadline.
+/// Asserts that the request fails as unavailable, without waiting for an election or its deadline.
 async fn refused_promptly(node: &Arc<Primary>, execute: Execute) -> Failure {
     let (node, request) = (Arc::clone(node), execute.clone());
     let outcome = in_no_time(async move { node.execute(sent(request)).await }).await;
@@ -146,7 +146,7 @@ async fn refused_promptly(node: &Arc<Primary>, execute: Execute) -> Failure {
     failure
 }
 
-/// Leaves one voter of three: what it still answers, and what it refuses.
+/// Kills all voters but `last`, and checks which requests it still answers.
 async fn check_the_last(cell: &Cell, db: DatabaseId, last: NodeId, bookmark: Bookmark) {
     for (node, _) in cell.running() {
         if node != last {
@@ -154,7 +154,7 @@ async fn check_the_last(cell: &Cell, db: DatabaseId, last: NodeId, bookmark: Boo
         }
     }
     let (_, primary) = cell.running().swap_remove(0);
-    // The first ones may wait for an election, or have begun before the loss was noticed.
+    // The first writes may wait for an election, or have begun before the loss was noticed.
     let mut n = 0;
     eventually("the loss is noticed", async || {
         n += 1;
@@ -181,7 +181,7 @@ async fn check_the_last(cell: &Cell, db: DatabaseId, last: NodeId, bookmark: Boo
         );
         refused_promptly(&primary, count(db, ReadContract::Primary)).await;
         refused_promptly(&primary, count(db, ReadContract::FirstPrimary)).await;
-        // Also when it is the leader that would have to judge.
+        // A read with an unverifiable bookmark needs the leader too.
         refused_promptly(
             &primary,
             count(db, ReadContract::Bookmark(forged(bookmark))),
@@ -252,7 +252,7 @@ async fn follower_that_lost_its_majority_answers_sessions_and_refuses_the_rest_p
     drop(follower);
     check_the_last(&cell, db, last, bookmark).await;
 
-    // A bookmark that it has not reached, and cannot reach without a leader.
+    // A bookmark that the follower has not reached, and cannot reach without a leader.
     cell.kill(last);
     for (node, _) in cell.running() {
         cell.kill(node);
@@ -284,7 +284,7 @@ async fn follower_that_lost_its_majority_answers_sessions_and_refuses_the_rest_p
     })
     .await;
     assert!(failure.message.contains("wanted"), "{failure}");
-    // The limit ends its wait for the bookmark. The read itself may take as long as it needs.
+    // `limit` bounds the wait for the bookmark. Extend the deadline, so that the read itself has enough time.
     let mut content = wanted(OnMiss::Stale, short);
     content.call.expires += DEADLINE;
     let outcome = primary.execute(content).await;

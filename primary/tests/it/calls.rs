@@ -19,7 +19,7 @@ pub(crate) fn call(limit: Duration) -> Call {
     Deadline::after(limit).call(Rights::ALL, None)
 }
 
-/// Begins the time of a request now. A test may have made it long before, or have changed its limit.
+/// Restarts a request's deadline from now. A test may have built the request long before, or changed its limit.
 pub(crate) fn sent(mut execute: Execute) -> Execute {
     execute.call.expires = call(execute.call.limit).expires;
     execute

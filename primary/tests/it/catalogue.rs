@@ -1,4 +1,4 @@
-//! The catalogue over versions.
+//! Upgrading the catalogue of an earlier version.
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,11 @@ use tidemark_protocol::{Lists, LocalId, Position, Seq, Statement};
 use crate::calls::Operations;
 use crate::harness::{create, start, start_again};
 
-/// What a catalogue was made with before it numbered its changes lacks all that makes the numbers.
+/// Turns a catalogue into one of an earlier version, without the table and triggers that number its changes.
 const WITHOUT_CHANGES: &str = "DROP TRIGGER note_made; DROP TRIGGER note_edited; \
     DROP TRIGGER note_deleted; DROP TABLE changes; DELETE FROM settings WHERE key = 'changes'";
 
-/// Changes the catalogue's files behind the back of the node, which is down, and with them the file `chain`, by which the
-/// node judges what the log has for them.
+/// Runs `sql` on a stopped node's catalogue. Also updates the `chain` file, against which the node checks log entries.
 fn rewrite(directory: &DiskPath, sql: &str) {
     let files = directory
         .join("databases")
@@ -99,6 +98,6 @@ async fn catalogue_that_numbered_no_changes_numbers_them_from_the_next_leader_on
     assert_eq!(names(&primary).await, ["new", "old"]);
     primary.stop().await;
     drop(primary);
-    // It would fail if any of them were not there.
+    // The DROP statements fail unless the leader has recreated the table and all triggers.
     rewrite(directory.path(), WITHOUT_CHANGES);
 }

@@ -35,8 +35,8 @@ async fn image_resumes_after_broken_connections_a_restart_and_a_change_of_leader
     let cell = Cell::start_tuned(short_log).await;
     let (absent, last) = kill_a_follower(&cell).await;
     let db = filled(&cell, "shop", 100).await;
-    // A released sender cannot resume the table of requests, so that must fit between two breaks. A fast machine makes thousands
-    // of writes before the purge, which therefore go to another database.
+    // A sender of an earlier release cannot resume the table of requests, so that must fit between two breaks. A fast machine makes
+    // thousands of writes before the purge, which therefore go to another database.
     let (busy, (leader, _)) = (filled(&cell, "busy", 300).await, cell.leader().await);
     write_past(&cell, busy, last.max(cell.counted(leader, APPENDED)), 1000).await;
     cell.images.set(db, |images| {
@@ -52,7 +52,7 @@ async fn image_resumes_after_broken_connections_a_restart_and_a_change_of_leader
     cell.start_voter(absent).await;
     cell.settled().await;
     let sent = cell.images.get(db).sent;
-    // The last answer has the requests.
+    // Skip the last response, which carries the request table.
     let pages: usize = sent.iter().rev().skip(1).sum();
     assert!(sent.len() > 6 && pages < IMAGE_BYTES, "{sent:?}");
     assert!(!file(&cell, absent, db, "main.db.part").exists());
@@ -110,7 +110,7 @@ async fn log_is_applied_while_a_repair_stalls_and_the_new_copy_misses_nothing() 
     let taken_over = cell.counted(node, TAKEN_OVER);
     cell.images.set(db, |images| {
         images.sent.clear();
-        // The sender chooses its state at the start.
+        // A sender of an earlier release fixes the image's state when the transfer starts.
         images.is_released = true;
         images.stall = Some((0, PAGE_SIZE));
     });

@@ -1,4 +1,4 @@
-//! A cell of three: what is acknowledged survives the leader, what is not is there whole or not at all.
+//! A three-voter cell: acknowledged writes survive the leader's crash, and other writes apply fully or not at all.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -108,8 +108,8 @@ async fn a_voter_tells_replicas_where_the_leader_is_and_listens_to_voters_alone(
     assert_eq!(ask(SECRET, follower, follower.0).await, 400);
 }
 
-/// Writes rows (writer, 0), (writer, 1), … one after the other until told to stop, each until it is
-/// acknowledged, under one request id. The primary key makes one that counted twice an error.
+/// Writes rows (writer, 0), (writer, 1), … one after the other until told to stop, each until it is acknowledged, under one request
+/// id. The primary key detects a write that is applied twice.
 async fn write(cell: Arc<Cell>, db: DatabaseId, writer: i64, goes_on: Arc<Progress>) -> i64 {
     for n in 0.. {
         if goes_on.stop.load(Ordering::Relaxed) {
@@ -161,7 +161,7 @@ async fn successor_of_a_killed_leader_has_every_acknowledged_write_once() {
     eprintln!("acknowledging again {:?} after the kill", killed.elapsed());
     assert_ne!(new, old);
 
-    // The deposed one comes back to a log that went on without it.
+    // The old leader restarts after the log has advanced.
     progress.more(50).await;
     cell.start_voter(old).await;
     progress.more(50).await;
@@ -206,7 +206,7 @@ async fn tail_that_no_majority_has_is_discarded_whole_and_its_retry_counts() {
         ),
         "{failure}"
     );
-    // Nor does a leader without a quorum tell what may be old news.
+    // A leader without a quorum also refuses reads, which might be stale.
     eventually("its lease is over", async || {
         let mut read = request(db, COUNT, &[]);
         read.call.limit = Duration::from_millis(500);
@@ -227,7 +227,7 @@ async fn tail_that_no_majority_has_is_discarded_whole_and_its_retry_counts() {
     assert_eq!(again.bookmark, first.bookmark);
     cell.run(named(12, request(db, INSERT, &row(2, 0)))).await;
 
-    // It comes back with the tail in its log and gives it up.
+    // The old leader restarts with the uncommitted tail in its log, and discards it.
     cell.start_voter(old).await;
     cell.settled().await;
     assert!(!cell.run(tail).await.repeated, "it never happened");
@@ -236,8 +236,7 @@ async fn tail_that_no_majority_has_is_discarded_whole_and_its_retry_counts() {
     cell.settled().await;
 }
 
-/// It needs no place in the log: nothing but a question to the others keeps a leader that may be deposed from
-/// answering it.
+/// A no-op write has no log entry, so only a leadership confirmation keeps a deposed leader from answering it.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_that_changes_nothing_is_not_answered_without_a_majority() {
     let cell = Cell::start().await;
@@ -250,7 +249,7 @@ async fn write_that_changes_nothing_is_not_answered_without_a_majority() {
         drop(primary);
         cell.kill(node);
     }
-    // While it still believes to lead, and later.
+    // Try both before and after the leader notices that it has lost its majority.
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_millis(1500) {
         let mut hurried = nothing.clone();

@@ -1,4 +1,4 @@
-//! A database that is deleted while it is used takes nothing else along, and stays deleted.
+//! Deleting a database that is in use harms no other database, and it stays deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ async fn deletion_under_load_does_not_harm_other_databases() {
                         ..ListDatabases::default()
                     };
                     primary.databases(list).await.unwrap();
-                    // Whatever it finds, it must not bring the database back.
+                    // `verify` may fail, but must not recreate the deleted database.
                     let _ = primary.verify(db).await;
                 }
             }));
@@ -107,14 +107,14 @@ async fn follower_removes_a_deleted_database_that_its_log_made_again_and_can_und
     assert_eq!(rows(&count), serde_json::json!([[ROWS]]));
 }
 
-/// At stake: the last writes wait in memory for the history, and no replay brings them again.
+/// The last writes may still be queued in memory for the history, and the log does not replay them after a deletion.
 #[tokio::test(flavor = "multi_thread")]
 async fn undeletion_has_the_last_write_though_a_kill_followed_the_deletion() {
     let cell = Cell::start_tuned(short_log).await;
     let db = filled(&cell, "old", 100).await;
     let other = filled(&cell, "other", 200).await;
     let logged = cell.counted(cell.leader().await.0, "tidemark_log_appended_index");
-    // Now every manifest lists it.
+    // After these writes, every voter's manifest lists the database.
     write_past(&cell, other, logged, 1000).await;
     cell.settled().await;
     let last = request(db, "DELETE FROM t WHERE n = 1", &[]);

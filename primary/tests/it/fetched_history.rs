@@ -26,7 +26,7 @@ async fn voter_that_missed_history_has_it_when_it_leads() {
     write_past(&cell, db, last, 1000).await;
 
     cell.start_voter(absent).await;
-    // Its own history begins anew meanwhile, or continues what it has fetched.
+    // The voter's own history restarts meanwhile, or continues what it has fetched.
     cell.run(named(302, remove(3))).await;
     cell.settled().await;
     make_leader(&cell, absent).await;
@@ -49,7 +49,7 @@ async fn voter_that_missed_history_has_it_when_it_leads() {
     }
 }
 
-/// At stake: an operator replaces the next voter as soon as this metric is 0.
+/// The metric must not be 0 too early: operators take that as the signal to replace the next voter.
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_reports_that_it_fetches_while_it_is_sent_databases() {
     let cell = Cell::start_tuned(short_log).await;

@@ -1,4 +1,4 @@
-//! A primary on a temporary directory, and short ways to speak to it.
+//! A primary on a temporary directory, and helpers to send it requests.
 
 use crate::calls::{Operations, call, sent};
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub(crate) async fn start(directory: &DiskPath) -> Arc<Primary> {
     start_again(directory, 0).await
 }
 
-/// As [`start`], where one was before that drew other numbers. See [`start_with`].
+/// Like [`start`], with another seed, so that a restarted node generates new ids. See [`start_with`].
 pub(crate) async fn start_again(directory: &DiskPath, random: u64) -> Arc<Primary> {
     let config = PrimaryConfig {
         cluster_secret: ClusterSecret::new(&["secret"]).expect("plain text"),
@@ -78,7 +78,7 @@ pub(crate) async fn start_again(directory: &DiskPath, random: u64) -> Arc<Primar
     primary
 }
 
-/// Starts a primary on this runtime. `random` sets it apart from others, in what it draws.
+/// Starts a primary on this runtime. `random` seeds the ids that it generates.
 pub(crate) async fn start_with(
     config: PrimaryConfig,
     random: u64,
@@ -143,7 +143,7 @@ pub(crate) fn named(number: u128, mut execute: Execute) -> Execute {
     execute
 }
 
-/// Runs it here.
+/// Runs a request on this voter. Panics if it would be forwarded.
 pub(crate) async fn run(primary: &Primary, execute: Execute) -> Result<Answer, Failure> {
     match primary.execute(sent(execute)).await? {
         Executed::Answer(answer) => Ok(answer),

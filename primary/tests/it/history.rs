@@ -1,4 +1,4 @@
-//! Past states: each one that a bookmark names comes back, is proved, and can be undone.
+//! Every bookmarked state can be restored and verified, and each restore can be undone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,12 +53,12 @@ async fn branch(
     primary.branch(source, at, name, request).await
 }
 
-/// The bookmark of the present.
+/// The bookmark of the current state.
 async fn now(primary: &Primary, database: DatabaseId) -> Bookmark {
     write(primary, database, "SELECT 1").await
 }
 
-/// A node that has no history yet, as one of a version that kept none.
+/// Starts a node with history turned off, like a version that had none.
 async fn start_without(directory: &DiskPath) -> Arc<Primary> {
     let config = PrimaryConfig {
         history: Duration::ZERO,
@@ -109,7 +109,7 @@ async fn dropped_table_comes_back_and_the_undo_drops_it_again() {
     primary.stop().await;
 }
 
-/// Rows alone changed: the state is the past one to the bit, and its checksum says so.
+/// If only rows changed, the restored state is bit-identical to the past one, and has its checksum.
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_rows_have_the_checksum_of_their_bookmark() {
     let directory = TempDir::new().unwrap();
@@ -131,8 +131,8 @@ async fn restored_rows_have_the_checksum_of_their_bookmark() {
     primary.stop().await;
 }
 
-/// What is at stake: a connection that slept keeps the schema it knows while the schema's version is the same. After 6, a
-/// restore of 5 and another migration, it must not be 6 again.
+/// An idle connection keeps its cached schema while the schema version is unchanged. So after version 6, a restore to 5 and another
+/// migration, the version must not be 6 again.
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_that_slept_notice_the_schema_after_a_restore() {
     let directory = TempDir::new().unwrap();
@@ -145,7 +145,7 @@ async fn connections_that_slept_notice_the_schema_after_a_restore() {
         "CREATE TABLE b(y, z); INSERT INTO b VALUES ('y', 'z')",
     )
     .await;
-    // Readers know this schema from now on, and so does the writer.
+    // This read makes a reader cache the schema, as the writer already has.
     let all = "SELECT * FROM b";
     assert_eq!(read(&primary, db, all).await, json!([["y", "z"]]));
     go_back(&primary, db, before).await;
@@ -158,7 +158,7 @@ async fn connections_that_slept_notice_the_schema_after_a_restore() {
     primary.stop().await;
 }
 
-/// A data directory of a version without history: its first write finds a state that must not be lost.
+/// After an upgrade from a version without history, the state before the first write must be archived.
 #[tokio::test(flavor = "multi_thread")]
 async fn history_of_an_older_directory_begins_before_its_first_write() {
     let directory = TempDir::new().unwrap();
@@ -189,7 +189,7 @@ async fn times_name_the_state_that_was_the_newest() {
     for value in 0..4 {
         let mark = write(&primary, db, &format!("CREATE TABLE t{value}(v)")).await;
         let committed = now_ms();
-        // Times are told apart by the millisecond.
+        // Timestamps have millisecond resolution, so leave a gap between writes.
         wait_until(committed + 2).await;
         marks.push((committed + 1, mark));
     }
@@ -242,14 +242,14 @@ async fn repeated_restore_counts_once() {
     primary.stop().await;
 }
 
-/// A database of the model, and every state that it ever had: its bookmark, and what was there.
+/// A database of the model, with the bookmark and content of every state that it had.
 struct Modelled {
     id: DatabaseId,
     states: Vec<(Bookmark, Json)>,
 }
 
-/// Random writes, restores, undos, restarts, and branches of branches: each bookmark that was ever given brings back what was
-/// there then, and a branch of it has its checksum.
+/// Random writes, restores, undos, restarts and nested branches. Every bookmark must restore its content, and a branch from it must
+/// have its checksum.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_bookmark_brings_back_what_was_there() {
     let mut random = 0x2545_F491_4F6C_DD1D_u64;
@@ -274,7 +274,7 @@ async fn every_bookmark_brings_back_what_was_there() {
         let (past, then) = states[draw(states.len())].clone();
         let mark = match draw(14) {
             0 | 1 => {
-                // Half of them are undone at once.
+                // Half of the restores are undone at once.
                 let restored = go_back(&primary, *id, past).await;
                 assert_eq!(read(&primary, *id, all).await, then, "{past}");
                 assert_eq!(restored.previous, states.last().unwrap().0);
@@ -343,7 +343,7 @@ async fn past_states_are_read_beside_the_present_one() {
     primary.stop().await;
 }
 
-/// What is at stake: what is tried on a branch must not touch the database that it was made of, nor the other way round.
+/// Writes to a branch must not affect its parent, nor the other way round.
 #[tokio::test(flavor = "multi_thread")]
 async fn branch_has_the_state_of_its_bookmark_and_goes_its_own_way() {
     let directory = TempDir::new().unwrap();
@@ -369,7 +369,7 @@ async fn branch_has_the_state_of_its_bookmark_and_goes_its_own_way() {
     let gone = run(&primary, request(shop, all, &[])).await;
     assert_eq!(gone.unwrap_err().kind, FailureKind::Sql);
 
-    // Its history is its own, and begins with it.
+    // The branch has its own history, which begins at its creation.
     let of_shop = restore(&primary, copy, Moment::Bookmark(good), None).await;
     assert_eq!(of_shop.unwrap_err().kind, FailureKind::BadBookmark);
     let unborn = primary
@@ -381,7 +381,7 @@ async fn branch_has_the_state_of_its_bookmark_and_goes_its_own_way() {
     assert_eq!(read(&primary, copy, all).await, json!([[1]]));
     assert!(primary.verify(copy).await.unwrap().intact);
 
-    // A branch that nobody wrote to comes back under its name once it was deleted.
+    // A branch that was never written to can be undeleted under its name.
     let twig = branch(&primary, copy, "twig", None, None)
         .await
         .unwrap()
@@ -398,7 +398,7 @@ async fn repeated_branch_counts_once_and_a_taken_name_is_refused() {
     let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let shop = create(&primary, "shop").await;
-    // Nobody has written to it: its history has nothing of it.
+    // The parent was never written to, so its history is empty.
     let empty = branch(&primary, shop, "empty", None, None).await.unwrap();
     assert_eq!(
         now(&primary, empty.uuid).await.claimed(),
@@ -466,7 +466,7 @@ async fn what_is_deleted_without_a_history_does_not_come_back_as_something_older
     primary.stop().await;
 }
 
-/// A data directory of a version without history: what nobody has written to since can be branched all the same.
+/// After an upgrade from a version without history, a database can be branched before its next write.
 #[tokio::test(flavor = "multi_thread")]
 async fn present_state_that_is_in_no_history_yet_can_be_branched() {
     let directory = TempDir::new().unwrap();

@@ -74,7 +74,7 @@ async fn idle_database_closes_its_files_and_goes_on_as_if_nothing_had_been() {
     let open = position().await;
     closed(&files).await;
 
-    // A status, a list, or what replicas are told open nothing.
+    // Status requests, listings and reports to replicas do not open the database.
     assert_eq!(position().await, open);
     assert!(!tidemark_engine::is_open(&files));
 
@@ -138,11 +138,11 @@ async fn database_opens_when_it_is_needed_and_not_when_the_node_starts() {
     primary.stop().await;
 }
 
-/// A state of before, valid in itself, but without what was acknowledged since.
+/// The older files are a valid state, but lack acknowledged writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn older_files_put_in_place_of_a_closed_database_are_refused() {
     let directory = TempDir::new().unwrap();
-    // With a history the voter would repair them.
+    // Turn history off, or the voter would repair the files.
     let primary = sleepy_with(directory.path(), |config| config.history = Duration::ZERO).await;
     let db = create(&primary, "orders").await;
     let files = files(directory.path(), db);

@@ -16,14 +16,14 @@ use crate::voters::eventually;
 #[derive(Clone, Default)]
 pub(crate) struct ImageLink(watch::Sender<HashMap<DatabaseId, Images>>);
 
-/// What happens to the images of one database.
+/// The injected faults and byte counts for the images of one database.
 #[derive(Clone, Default)]
 pub(crate) struct Images {
     /// Each answer ends once it has this many bytes.
     pub(crate) break_after: Option<usize>,
-    /// The answer of this number, from 0, waits once it has this many bytes.
+    /// `(index, bytes)`: the response with this index, from 0, stalls after this many bytes.
     pub(crate) stall: Option<(usize, usize)>,
-    /// The sender does not see the headers that released versions lack.
+    /// Simulates a sender of an earlier release, by removing the newer request headers.
     pub(crate) is_released: bool,
     /// The bytes of each answer so far.
     pub(crate) sent: Vec<usize>,

@@ -1,5 +1,5 @@
-//! A voter that was away for longer than the log is kept takes over the databases of another: what it
-//! fetches, what it must not lose, and what may go wrong on the way.
+//! A voter that needs purged log entries installs another voter's databases: what it fetches, what it must keep, and failures during
+//! the install.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use crate::voters::{Cell, SECRET, eventually};
 
 const TABLE: &str = "CREATE TABLE t(n INTEGER PRIMARY KEY, content)";
 pub(crate) const ROWS: i64 = 100;
-/// Four pages each.
+/// Inserts 100 rows of four pages each.
 const FILL: &str = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 100) \
                     INSERT INTO t SELECT n, randomblob(16000) FROM n";
 const CHANGE: &str = "UPDATE t SET content = randomblob(16000) WHERE n = ?";
@@ -26,7 +26,7 @@ pub(crate) const TAKEN_OVER: &str = "tidemark_primary_taken_over_databases_total
 pub(crate) const FETCHED: &str = "tidemark_primary_fetched_pages_total";
 pub(crate) const KEPT: &str = "tidemark_primary_kept_pages_total";
 
-/// A log that is short after a few hundred transactions.
+/// Settings under which the log is purged after a few hundred transactions.
 pub(crate) fn short_log(config: PrimaryConfig) -> PrimaryConfig {
     PrimaryConfig {
         persist_every_bytes: 256 << 10,
@@ -57,11 +57,11 @@ pub(crate) async fn filled(cell: &Cell, name: &str, id: u128) -> DatabaseId {
     db
 }
 
-/// Changes one row again and again until every voter that runs has forgotten the log up to where
-/// `absent` stopped. Request ids count from `id`; gives the last.
+/// Updates one row until every running voter has purged its log past the index `absent`. Request ids count up from `id`. Returns the
+/// last one.
 pub(crate) async fn write_past(cell: &Cell, db: DatabaseId, absent: u64, mut id: u128) -> u128 {
     loop {
-        // First: earlier writes may have done it already, and the last id must be one that was used.
+        // Write before checking: the log may be purged already, and the returned id must have been used.
         for _ in 0..20 {
             id += 1;
             let change = request(db, CHANGE, &[Value::Integer(7)]);
@@ -78,14 +78,14 @@ pub(crate) async fn write_past(cell: &Cell, db: DatabaseId, absent: u64, mut id:
     }
 }
 
-/// Returns the page counts of this many copies. A copy counts once it is durable, which is after readers see it.
+/// Waits until `copies` installed copies are durable (readers see them earlier). Returns the pages fetched and kept.
 pub(crate) async fn fetched_and_kept(cell: &Cell, node: NodeId, copies: u64) -> (u64, u64) {
     let are_counted = async || (cell.counted(node, TAKEN_OVER) >= copies).then_some(());
     eventually("the copies are counted", are_counted).await;
     (cell.counted(node, FETCHED), cell.counted(node, KEPT))
 }
 
-/// Ends a follower. Gives it and the last entry it has.
+/// Kills a follower. Returns its id and its last log index.
 pub(crate) async fn kill_a_follower(cell: &Cell) -> (NodeId, u64) {
     cell.settled().await;
     let (node, _) = cell.followers().await.swap_remove(0);
@@ -94,9 +94,9 @@ pub(crate) async fn kill_a_follower(cell: &Cell) -> (NodeId, u64) {
     (node, last)
 }
 
-/// Has this voter stand for election, until it leads.
+/// Triggers elections at `node` until it leads.
 ///
-/// To end leaders would not do: a voter draws its election timeout once, and with a long one it never stands.
+/// Killing leaders would not work: a voter picks its election timeout once, and with a long one it is never a candidate.
 pub(crate) async fn make_leader(cell: &Cell, node: NodeId) {
     tidemark_net::choose_cryptography();
     let http = reqwest::Client::new();
@@ -146,7 +146,7 @@ async fn voter_that_the_log_no_longer_reaches_fetches_the_pages_that_differ_and_
             .exists()
     );
     let (fetched, kept) = fetched_and_kept(&cell, absent, 3).await;
-    // All of "new", a row of "shop", some of the catalogue; not "archive", and most of "shop" is here.
+    // Fetched: all of "new", one row of "shop", and part of the catalogue. "archive" and most of "shop" are unchanged.
     assert!(cell.counted(absent, TAKEN_OVER) <= 3);
     assert!(
         kept > 380 && fetched < 480,
@@ -212,7 +212,7 @@ async fn writes_go_on_while_a_voter_takes_over_and_none_is_missing() {
     assert_eq!(rows(&count), json!([[ROWS + written]]));
 }
 
-/// Six databases to fetch, and who is in the way of that.
+/// Makes a voter fetch six databases, and calls `end` to interrupt it.
 async fn broken_off(end: impl AsyncFn(&Cell, NodeId)) {
     let cell = Cell::start_tuned(short_log).await;
     let first = filled(&cell, "first", 100).await;
@@ -241,7 +241,7 @@ async fn another_leader_finishes_what_a_killed_one_began_to_send() {
         let (leader, _) = cell.leader().await;
         assert_ne!(leader, absent);
         cell.kill(leader);
-        // Without a majority until one of the two is whole: the voter that was away has to finish.
+        // The cell's majority now depends on the returning voter, which has to finish its install.
         let mut id = 5000;
         eventually("the two that are left go on", async || {
             id += 1;

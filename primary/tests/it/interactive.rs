@@ -1,4 +1,4 @@
-//! Transactions that stay open: who waits for them, and what ends them.
+//! Interactive transactions: what they block, and what ends them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,7 +25,7 @@ pub(crate) struct Open<'p> {
     database: DatabaseId,
     name: RequestId,
     number: u32,
-    /// How long a step of it may take, the wait for it included.
+    /// Time limit of each step, including its wait in the queue.
     pub(crate) patience: Duration,
 }
 
@@ -105,7 +105,7 @@ pub(crate) async fn numbers(primary: &Primary, database: DatabaseId) -> serde_js
     rows(&run(primary, read).await.unwrap())[0][0].clone()
 }
 
-/// A write neither slips into somebody's transaction nor overtakes it; and it happens once its turn comes.
+/// Another client's write neither joins an open transaction nor overtakes it, and runs once the transaction ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_wait_for_the_end_and_see_it() {
     let directory = TempDir::new().unwrap();
@@ -142,7 +142,7 @@ async fn writes_wait_for_the_end_and_see_it() {
     primary.stop().await;
 }
 
-/// One after the other, in the order in which they came, each on what the one before left.
+/// Transactions run one at a time in order of arrival, and each sees the result of the previous one.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_that_want_to_begin_queue() {
     let directory = TempDir::new().unwrap();
@@ -213,7 +213,7 @@ impl Subscriber for Warnings {
     fn exit(&self, _: &span::Id) {}
 }
 
-/// The log must be cut and the process must end, whatever a client has left open. Nothing of it comes back.
+/// An open transaction must not block a log purge or a shutdown, and none of its changes may survive.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_transaction_holds_up_neither_stop_nor_deletion() {
     let directory = TempDir::new().unwrap();
@@ -259,7 +259,7 @@ async fn read_transaction_blocks_no_write_and_can_write_only_on_the_newest_state
     assert_eq!(first.run(COUNT).await[0][0], 0);
     insert(&primary, database, 1).await;
     assert_eq!(first.run(COUNT).await[0][0], 0);
-    // What it may build on is what it has read, not when it began.
+    // A transaction's snapshot is taken at its first read, not at BEGIN.
     assert_eq!(second.run(COUNT).await[0][0], 1);
     let refused = first.take(statement("INSERT INTO t VALUES (2)")).await;
     let Ok(StepResult::Refused { failure, is_open }) = refused else {
@@ -273,7 +273,7 @@ async fn read_transaction_blocks_no_write_and_can_write_only_on_the_newest_state
     second.run("SAVEPOINT a").await;
     second.run("INSERT INTO t VALUES (3)").await;
     assert_eq!(second.run(COUNT).await[0][0], 2);
-    // It has the writer now, and its savepoint.
+    // `second` now holds the write lock, and still has its savepoint.
     let mut third = deferred(3).await;
     let mut late = request(database, "INSERT INTO t VALUES (4)", &[]);
     late.call.limit = Duration::from_millis(100);
@@ -286,7 +286,7 @@ async fn read_transaction_blocks_no_write_and_can_write_only_on_the_newest_state
     assert_eq!(numbers(&primary, database).await, "1,5");
     assert_eq!(third.run(COUNT).await[0][0], 1);
     third.answered(Action::RollBack).await;
-    // With nothing read before there is nothing to be overtaken.
+    // A transaction that has read nothing cannot conflict with a later commit.
     let mut fourth = deferred(4).await;
     insert(&primary, database, 6).await;
     fourth.run("INSERT INTO t VALUES (7)").await;
@@ -319,7 +319,7 @@ async fn a_transaction_that_was_begun_to_read_never_writes() {
     primary.stop().await;
 }
 
-/// The Rust client takes "committed" for success, so a retry must not hear it while the COMMIT can still be lost.
+/// The Rust client takes "committed" for success, so a retry must not get that status while the COMMIT can still be lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_is_not_told_of_a_commit_that_no_majority_has() {
     let cell = Cell::start().await;

@@ -31,7 +31,7 @@ async fn database(cell: &Cell) -> DatabaseId {
     db
 }
 
-/// One transaction of so many rows of a mebibyte.
+/// One transaction that inserts `rows` rows of 1 MiB.
 fn insert(db: DatabaseId, id: u128, rows: i64) -> Execute {
     let sql = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < ?) \
                INSERT INTO t(content) SELECT randomblob(1048576) FROM n";

@@ -7,7 +7,7 @@ use std::path::Path;
 /// The modules that each top-level module names after `crate::`.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
-/// Returns the source of a file or folder, without comments and unit tests. Those start whole voters.
+/// Returns the source of a file or folder, without comments and unit tests. Unit tests start whole voters, so they ignore the layers.
 fn source(path: &Path) -> String {
     if path
         .file_stem()
@@ -44,7 +44,7 @@ fn imports() -> Imports {
     imports
 }
 
-/// Removes the modules that import nothing, again and again. Each one that is left is in a ring or imports one.
+/// Repeatedly removes the modules that import nothing. Each remaining module is in an import cycle or depends on one.
 fn rings(mut imports: Imports) -> Imports {
     while let Some((leaf, _)) = imports.iter().find(|(_, named)| named.is_empty()) {
         let leaf = leaf.clone();
@@ -70,7 +70,7 @@ fn modules_import_each_other_in_one_direction() {
     }
     assert_eq!(rings(imports.clone()), Imports::new());
 
-    // The check does find a ring.
+    // Check that a cycle would be detected.
     let pipeline = imports.get_mut("pipeline").unwrap();
     pipeline.insert("leader".to_owned());
     assert!(rings(imports).contains_key("pipeline"));

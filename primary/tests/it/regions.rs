@@ -1,4 +1,4 @@
-//! Voters in several regions: no database leaves its jurisdiction by way of a member, and the leader goes where it is wanted.
+//! Voters in several regions: no member takes a database out of its jurisdiction, and leadership moves to the preferred region.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,12 +69,12 @@ async fn create_in(primary: &Primary, jurisdiction: &str) -> Result<DatabaseInfo
     primary.create(create, None).await
 }
 
-/// What the cell says in the end, whoever leads.
+/// Creates a database at the current leader, and retries until the result is final.
 async fn create_in_cell(cell: &Cell, jurisdiction: &str) -> Result<(), Failure> {
     eventually("the cell decides", async || {
         match create_in(&cell.leader().await.1, jurisdiction).await {
             Err(failure) if failure.kind.retryable() => None,
-            // An earlier try made it.
+            // An earlier try created the database.
             Err(failure) if failure.kind == FailureKind::DatabaseExists => Some(Ok(())),
             decided => Some(decided.map(drop)),
         }
@@ -139,7 +139,7 @@ async fn voter_that_missed_a_database_does_not_come_back_outside_its_jurisdictio
     let moved = node(&cell.home(NodeId(3)).parent().unwrap(), 3, "ENAM");
     let refused = eventually("the files are free, and the voter refuses", async || {
         match start_with(moved.clone(), 9).await {
-            // No other voter answered in time.
+            // The voter starts if no other voter answers in time. It must then fail later.
             Ok(started) => Some(started.failed().await),
             Err(error) => matches!(error, PrimaryError::Members(_)).then_some(error),
         }
@@ -170,7 +170,7 @@ async fn lone_voter_moves_only_within_the_jurisdictions_of_its_databases() {
     start("EEUR", 4).await.unwrap().stop().await;
 }
 
-/// A version 0.1.0 could leave a cell like this. Here the jurisdiction shrinks instead.
+/// Version 0.1.0 could leave a voter outside a jurisdiction. This test shrinks the jurisdiction to get the same state.
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_that_is_outside_already_starts_and_is_reported() {
     let root = TempDir::new().unwrap();
@@ -230,7 +230,7 @@ async fn node_outside_joins_only_while_no_database_forbids_it_and_then_forbids_a
         (members(&leader).await.len() == 2).then_some(())
     })
     .await;
-    // Whichever of the two leads by now.
+    // Send the request to whichever of the two voters now leads.
     let refused = eventually("the cell decides", async || {
         let leads = if leader.status().await.leading {
             &leader

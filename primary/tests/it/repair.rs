@@ -19,7 +19,7 @@ const DAMAGED_OFFSET: u64 = 200 * 4096 + 1234;
 async fn damaged_copy_of_a_follower_is_fetched_from_the_leader_and_can_lead() {
     let cell = Cell::start_tuned(short_log).await;
     let db = filled(&cell, "shop", 100).await;
-    // Past this the log does not bring the pages again.
+    // Purge the log, so that a replay cannot repair the pages.
     write_past(&cell, db, 20, 1000).await;
     let (damaged, _) = kill_a_follower(&cell).await;
     let file = cell.home(damaged).join("databases").join(db.to_string());

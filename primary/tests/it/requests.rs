@@ -27,7 +27,7 @@ async fn repeated_request_gets_the_first_answer_and_changes_nothing() {
     assert_eq!(second.bookmark, first.bookmark);
     primary.stop().await;
 
-    // And after a restart, when the log has been purged behind a checkpoint.
+    // The retry is also recognized after a restart, when the log has been purged.
     let primary = start(directory.path()).await;
     let third = run(&primary, insert).await.unwrap();
     assert!(third.repeated);

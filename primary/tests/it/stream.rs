@@ -1,4 +1,4 @@
-//! What the stream promises to a replica.
+//! The guarantees of the replication stream.
 
 use std::future::IntoFuture;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use crate::calls::Operations;
 use crate::harness::{create, request, run, start};
 
-/// Bytes of a database that no socket holds all at once: its image is on its way for as long as nobody reads.
+/// Size of a database that exceeds the socket buffers, so its image stays in flight until the test reads it.
 const ROWS: i64 = 12;
 const ROW_BYTES: i64 = 2 << 20;
 
@@ -35,12 +35,12 @@ const PATIENCE: Duration = Duration::from_secs(20);
 struct Follower {
     socket: WebSocketStream<TcpStream>,
     unpacker: Unpacker,
-    /// Bytes of all that came, as it came.
+    /// Total bytes received, before decompression.
     received: usize,
 }
 
 impl Follower {
-    /// `words` say what it understands.
+    /// Connects as a replica. `words` lists the protocol features that it supports.
     async fn connect(address: SocketAddr, node: u64, words: &str) -> Self {
         let mut upgrade = format!("ws://{address}{STREAM_PATH}")
             .into_client_request()
@@ -70,14 +70,14 @@ impl Follower {
         self.socket.send(message).await.unwrap();
     }
 
-    /// Wants a database of which it can name no state.
+    /// Asks to follow a database without giving a position.
     async fn follow_from_nothing(&mut self, database: DatabaseId) {
         let (database, position) = (LocalId::first(database), None);
         self.say(ReplicaMessage::Follow { database, position })
             .await;
     }
 
-    /// Says that it has no page of it.
+    /// Sends an empty list of page hashes: this replica has no page of the database.
     async fn say_no_hashes(&mut self, database: DatabaseId) {
         self.say(ReplicaMessage::Hashes {
             database: LocalId::first(database),
@@ -113,7 +113,7 @@ impl Follower {
         message
     }
 
-    /// What comes, up to what is `last`. Heartbeats are left out.
+    /// Collects messages until one matches `last`. Skips heartbeats.
     async fn until(&mut self, last: impl Fn(&SourceMessage) -> bool) -> Vec<SourceMessage> {
         let mut messages = Vec::new();
         let all = async {
@@ -127,7 +127,7 @@ impl Follower {
         messages
     }
 
-    /// Asks, and gives what comes before the answer.
+    /// Sends a freshness probe, and returns the messages that arrive before its answer.
     async fn ask(&mut self, stamp: u64) -> Vec<SourceMessage> {
         self.say(ReplicaMessage::Ask { stamp }).await;
         let answers = |message: &SourceMessage| matches!(message, SourceMessage::Current { stamp: of, .. } if *of == stamp);
@@ -154,8 +154,8 @@ fn transactions(messages: &[SourceMessage], of: DatabaseId) -> usize {
     messages.iter().filter(of).count()
 }
 
-/// The answer vouches for what comes as transactions. Of an image it says nothing before its end, and behind that
-/// all that was committed while it was on its way.
+/// The answer to a freshness probe covers the databases that are sent as transactions. It covers an image only after the image's end,
+/// and then includes all that was committed during the transfer.
 #[tokio::test(flavor = "multi_thread")]
 async fn answer_to_a_question_comes_behind_what_was_committed_but_not_behind_images() {
     let directory = TempDir::new().unwrap();
@@ -201,7 +201,7 @@ async fn answer_to_a_question_comes_behind_what_was_committed_but_not_behind_ima
     primary.stop().await;
 }
 
-/// At stake: a replica without the catalogue would keep the database, and prove it fresh.
+/// Otherwise a replica without the catalogue would keep the database, and report it as fresh.
 #[tokio::test(flavor = "multi_thread")]
 async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer() {
     let directory = TempDir::new().unwrap();
@@ -291,7 +291,7 @@ async fn small_image_and_transactions_pass_a_large_image() {
     primary.stop().await;
 }
 
-/// At stake: no connection lasts for the whole transaction, and the replica never gets past it.
+/// If no connection lasts for the whole transaction, only a resumable image gets the replica past it.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_comes_back_before_a_large_transaction_gets_an_image_if_that_resumes() {
     let directory = TempDir::new().unwrap();
@@ -326,7 +326,7 @@ async fn replica_that_comes_back_before_a_large_transaction_gets_an_image_if_tha
     primary.stop().await;
 }
 
-/// An image that is packed on another thread, and transactions that change a row of a page that was sent before.
+/// Covers an image that is compressed on another thread, and transactions that change a page that was already sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn packed_stream_says_the_same_in_fewer_bytes() {
     const UPDATES: usize = 40;
@@ -365,7 +365,7 @@ async fn packed_stream_says_the_same_in_fewer_bytes() {
         messages.extend(follower.ask(1).await);
         assert_eq!(transactions(messages, db), UPDATES);
         *image_bytes = follower.received - *image_bytes;
-        // These come with the first heartbeat, whenever that is.
+        // Ignore `Voters` messages. They come with the first heartbeat, whose timing varies.
         messages.retain(|message| !matches!(message, SourceMessage::Voters { .. }));
     }
     let [(_, plainly, plain_bytes), (_, packed, packed_bytes)] = &told[..] else {
@@ -381,7 +381,7 @@ async fn packed_stream_says_the_same_in_fewer_bytes() {
     primary.stop().await;
 }
 
-/// At stake: a replica leaves a source that is silent, and the message would be made again, time after time.
+/// Without heartbeats the replica would disconnect, and the large message would be rebuilt for every new connection.
 #[test]
 fn heartbeats_go_on_while_a_large_transaction_waits_for_a_thread() {
     const THREADS: usize = 8;
@@ -395,7 +395,7 @@ fn heartbeats_go_on_while_a_large_transaction_waits_for_a_thread() {
         let position = Some(write("CREATE TABLE t(v)").await.bookmark.claimed());
         write(&format!("INSERT INTO t VALUES (zeroblob({ROW_BYTES}))")).await;
         let (address, server) = serve(&primary).await;
-        // A replica needs a thread only for its first welcome, which waits for its record.
+        // Connect once before blocking the threads: a replica's first welcome needs a thread to record the replica.
         Follower::connect(address, 9, "")
             .await
             .until(is_heartbeat)
@@ -424,8 +424,7 @@ fn heartbeats_go_on_while_a_large_transaction_waits_for_a_thread() {
     });
 }
 
-/// At stake: a proxy that keeps connections alive by pings must not end them; but what only looks like a ping may be a
-/// message, which would be missed.
+/// A proxy's keep-alive pings must not end the stream. But a message that was corrupted into a ping must, or it would be lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn ping_is_answered_and_a_message_that_became_one_ends_the_stream() {
     let directory = TempDir::new().unwrap();

@@ -23,7 +23,7 @@ use crate::image_link::ImageLink;
 
 /// Longest that anything here may take.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
-/// What voters show each other.
+/// The cluster secret with which voters authenticate.
 pub(crate) const SECRET: &str = "secret of the cell";
 
 /// The voters, running or not.
@@ -48,7 +48,7 @@ impl Cell {
         Self::start_tuned(|config| config).await
     }
 
-    /// The same with other settings.
+    /// Like `start`, with settings changed by `tune`.
     pub(crate) async fn start_tuned(tune: fn(PrimaryConfig) -> PrimaryConfig) -> Self {
         let voters = [1, 2, 3].map(|node| Voter {
             node: NodeId(node),
@@ -68,7 +68,7 @@ impl Cell {
         cell
     }
 
-    /// Starts a voter on its files, as soon as nobody holds them any more.
+    /// Starts a voter on its files, as soon as its previous instance has released them.
     pub(crate) async fn start_voter(&self, node: NodeId) {
         let random = u64::from(self.starts.fetch_add(1, Ordering::Relaxed)) + 1;
         let voter = self.voters.iter().find(|v| v.node == node).unwrap();
@@ -91,7 +91,7 @@ impl Cell {
             .unwrap();
         let images = self.images.clone();
         let started = runtime.spawn(async move {
-            // Of a voter that was killed a moment ago, the runtime may still be at it.
+            // The runtime of a voter that was just killed may still hold the address.
             let mut patience = Patience::new("the address is free");
             let listener = loop {
                 match tokio::net::TcpListener::bind(address).await {
@@ -119,7 +119,7 @@ impl Cell {
         self.running.lock().unwrap().insert(node, running);
     }
 
-    /// Ends a voter without a word to anybody.
+    /// Stops a voter abruptly, as a crash would.
     pub(crate) fn kill(&self, node: NodeId) {
         let running = self.running.lock().unwrap().remove(&node).unwrap();
         drop(running.primary);
@@ -135,7 +135,7 @@ impl Cell {
             .collect()
     }
 
-    /// What a voter that runs has counted under this name since its start.
+    /// Returns the value of the metric `name` at a running voter.
     pub(crate) fn counted(&self, node: NodeId, name: &str) -> u64 {
         let running = self.running.lock().unwrap();
         let mut text = String::new();
@@ -156,7 +156,7 @@ impl Cell {
         self.directory.path().join(node.0.to_string())
     }
 
-    /// Waits until one serves: the one of the newest term.
+    /// Waits until a voter serves as leader, and returns the one with the newest term.
     pub(crate) async fn leader(&self) -> (NodeId, Arc<Primary>) {
         let mut patience = Patience::new("one leads");
         loop {
@@ -183,7 +183,7 @@ impl Cell {
         all
     }
 
-    /// Runs it once, at whichever voter leads.
+    /// Runs a request once, at the current leader.
     pub(crate) async fn try_run(&self, execute: Execute) -> Result<Answer, Failure> {
         loop {
             let (_, leader) = self.leader().await;
@@ -194,7 +194,7 @@ impl Cell {
         }
     }
 
-    /// Runs it until it is done, at whichever voter leads. Only for what has a request id, or reads.
+    /// Retries a request at the current leader until it succeeds. Only safe for reads, and writes with a request id.
     pub(crate) async fn run(&self, execute: Execute) -> Answer {
         let mut patience = Patience::new("it is done");
         loop {
@@ -206,14 +206,13 @@ impl Cell {
         }
     }
 
-    /// Waits until all that run have all databases at the same positions, and asserts that each has the
-    /// content that its position says.
+    /// Waits until all running voters have all databases at the same positions, and verifies each copy's checksum.
     pub(crate) async fn settled(&self) -> Vec<(DatabaseId, Position)> {
         let settled = eventually("all voters have the same positions", async || {
             let mut all = Vec::new();
             for (_, primary) in self.running() {
                 let databases = primary.status().await.databases;
-                // Names are there once the catalogue is read.
+                // Compare names too: a voter has them only after it has read the catalogue.
                 let standing = |d: DatabaseStatus| (d.uuid, d.position, d.name);
                 let mut standing: Vec<_> = databases.into_iter().map(standing).collect();
                 standing.sort_unstable_by_key(|(uuid, ..)| *uuid);
@@ -237,7 +236,7 @@ impl Cell {
         settled
     }
 
-    /// Ends all of them.
+    /// Kills all running voters.
     pub(crate) fn kill_all(&self) {
         for (node, _) in self.running() {
             self.kill(node);
@@ -245,14 +244,14 @@ impl Cell {
     }
 }
 
-/// A runtime must not be dropped where others run.
+/// Shuts the voters' runtimes down in the background, because a runtime must not be dropped in async code.
 impl Drop for Cell {
     fn drop(&mut self) {
         self.kill_all();
     }
 }
 
-/// Looks until there is something to be seen.
+/// Polls `look` until it returns a value. Panics on timeout.
 pub(crate) async fn eventually<T>(
     what: &'static str,
     mut look: impl AsyncFnMut() -> Option<T>,
@@ -266,7 +265,7 @@ pub(crate) async fn eventually<T>(
     }
 }
 
-/// Pauses between looks, until it is enough.
+/// Sleeps between polls, and panics once `DEADLINE` has passed.
 struct Patience {
     what: &'static str,
     begun: Instant,
@@ -291,8 +290,7 @@ impl Patience {
     }
 }
 
-/// An address that nobody listens on, below the range of outgoing connections, which could take it while
-/// its voter is down.
+/// A free address whose port is below the ephemeral range, so that no outgoing connection takes it while its voter is down.
 pub(crate) fn free_address() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {

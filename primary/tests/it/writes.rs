@@ -1,4 +1,4 @@
-//! Writes: acknowledged ones are there, in order, also after a restart; failed ones never were.
+//! Acknowledged writes are kept in order, also across a restart. Failed writes have no effect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,7 +132,7 @@ async fn failed_statement_undoes_the_whole_request() {
     primary.stop().await;
 }
 
-/// However long its client would wait.
+/// The statement time limit applies even if the client's deadline is later.
 #[tokio::test(flavor = "multi_thread")]
 async fn statement_without_end_is_cut_when_its_time_is_over() {
     const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
@@ -202,7 +202,7 @@ async fn bookmarks_that_name_no_state_of_this_history_are_told_apart() {
         "forged"
     );
 
-    // A state that was never reached, rightly signed: what a cluster sees that lost its newest state.
+    // A validly signed bookmark of a state that was never reached, as if the cluster had lost its newest state.
     let key = {
         let position = Position {
             epoch: Epoch::FIRST,
@@ -219,7 +219,7 @@ async fn bookmarks_that_name_no_state_of_this_history_are_told_apart() {
     primary.stop().await;
 }
 
-/// The key as the harness's randomness made it: the first sixteen bytes it gave.
+/// The bookmark key, which is the first 16 bytes of the harness's deterministic random source.
 fn bookmark_key(_directory: &DiskPath) -> tidemark_protocol::BookmarkKey {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&0x9E37_79B9_7F4A_7C15_u64.to_le_bytes());

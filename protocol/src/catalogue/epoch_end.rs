@@ -16,12 +16,12 @@ pub struct EpochEnd {
     pub database: LocalId,
     /// The position that the state had in its old epoch.
     pub position: Position,
-    /// The epoch that began with it.
+    /// The new epoch that the restore began.
     pub next: Epoch,
 }
 
 impl EpochEnd {
-    /// Returns the key and the value of its setting.
+    /// Returns the key and value of the catalogue setting that stores this record.
     pub fn setting(&self) -> (String, String) {
         let end = self.position;
         let key = format!("{ENDED}{}/{}", self.database, self.next);

@@ -3,22 +3,22 @@
 use crate::id::LocalId;
 use crate::placement::CellId;
 
-/// What the name of a hidden row begins with. It sorts before all other names.
+/// The name prefix of a hidden row. It sorts before all other names.
 pub(super) const HIDDEN: char = '!';
 
 /// Why a row is hidden. Unlike an unfinished row, it stays when the leader changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hidden {
-    /// It is the home's registry of names.
+    /// The home cell's registry of database names.
     Registry,
-    /// It is the target's copy of a database that moves.
+    /// The target cell's copy of a database that is being moved.
     Arriving,
-    /// It is the source's copy of a database that now belongs to this cell.
+    /// The source cell's leftover copy of a database that has moved to the given cell.
     Given(CellId),
 }
 
 impl Hidden {
-    /// Returns the name of such a row: `!REASON/LOCAL ID/NAME`.
+    /// Returns the name of a hidden row: `!REASON/LOCAL ID/NAME`.
     pub fn name(self, database: LocalId, name: &str) -> String {
         let reason = match self {
             Self::Registry => "registry",

@@ -9,9 +9,9 @@ use crate::position::{Epoch, Position, Seq, StateChecksum};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, derive_more::Display)]
 #[display("{database} {} {} {}", position.epoch, position.seq, position.checksum)]
 pub struct Origin {
-    /// The local id under which the history has that state.
+    /// The local id of the parent database in the history.
     pub database: LocalId,
-    /// Its position there.
+    /// The parent's position at which the branch starts.
     pub position: Position,
 }
 
@@ -35,7 +35,7 @@ impl Origin {
     }
 }
 
-/// Reads the three words of a position in a setting.
+/// Parses a position from a setting's next three words: epoch, sequence number and checksum.
 pub(super) fn parse_position<'t>(parts: &mut impl Iterator<Item = &'t str>) -> Option<Position> {
     Some(Position {
         epoch: Epoch(parts.next()?.parse().ok()?),
@@ -48,7 +48,7 @@ pub(super) fn parse_position<'t>(parts: &mut impl Iterator<Item = &'t str>) -> O
 mod tests {
     use super::*;
 
-    /// What is at stake: the text is stored in the catalogue.
+    /// The text format must stay stable, because it is stored in the catalogue.
     #[test]
     fn text_is_read_back_and_nothing_else_is() {
         let text = "01010101-0101-0101-0101-010101010101 7 12 00000000000000ff";

@@ -18,21 +18,21 @@ pub struct Cursor {
     pub inside: Option<Inside>,
 }
 
-/// A place inside a transaction or a snapshot.
+/// An offset within a partly received transaction or snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Inside {
-    /// Whether it is a snapshot.
+    /// Whether the offset is within a snapshot, and not a transaction.
     pub is_snapshot: bool,
-    /// The number of its changes that have been received.
+    /// The number of changes received so far.
     pub count: u64,
-    /// The [check of the parameters](super::ChangesRequest::check) under which they were counted.
+    /// The [checksum of the parameters](super::ChangesRequest::check) of the request for which `count` is valid.
     pub request_check: u32,
-    /// The [check of the state](Self::check_of) that they lead to. After a recovery, another transaction may follow the bookmark.
+    /// The [checksum of the position](Self::check_of) after these changes. After a recovery, another transaction may follow the bookmark.
     pub state_check: u32,
 }
 
 impl Inside {
-    /// Returns the check of a state.
+    /// Returns the CRC-32 of a position.
     pub fn check_of(state: Position) -> u32 {
         let mut bytes = [0; POSITION_BYTES];
         put_position(&mut bytes.as_mut_slice(), &state);

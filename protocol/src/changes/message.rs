@@ -15,19 +15,19 @@ use crate::{Bookmark, Failure, FailureKind, RequestId, Value};
 pub enum Message<C = Change> {
     /// Changes, or a heartbeat.
     Changes(Event<C>),
-    /// The node has lost its source. This comes instead of heartbeats.
+    /// The node has lost contact with the leader that it follows. Sent instead of heartbeats.
     Stale {
-        /// What has happened.
+        /// A description of the cause.
         message: String,
     },
     /// The stream has reached `until`.
     End {
-        /// The bookmark of that state.
+        /// The bookmark of the final state.
         cursor: Cursor,
     },
     /// The stream has failed.
     Error(StreamError),
-    /// A message of a later version. Clients ignore it.
+    /// A message type from a newer release. Clients ignore it.
     #[serde(other)]
     Unknown,
 }
@@ -35,24 +35,24 @@ pub enum Message<C = Change> {
 /// A transaction, or a part of a transaction or of a snapshot. A heartbeat has no changes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Event<C = Change> {
-    /// The stream resumes after this event with this cursor.
+    /// The cursor with which to resume after this event.
     pub cursor: Cursor,
     /// The state after the whole transaction or snapshot. A heartbeat has the bookmark of its cursor.
     pub bookmark: Bookmark,
     /// When the transaction ran, in milliseconds since 1970. It may differ between nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ts_ms: Option<u64>,
-    /// The id of the request that wrote.
+    /// The id of the request that wrote the transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestId>,
-    /// Whether it is a part of a snapshot.
+    /// Whether the event is part of a snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub snapshot: bool,
     /// Whether the consumer now has the whole state at `bookmark`.
     pub last: bool,
     /// The changes, in the order in which they apply.
     pub changes: Vec<C>,
-    /// Why the node may lack later changes. It is not written, because it is no part of the transaction.
+    /// Why the node may lack later changes. Not serialized, because it is not part of the transaction.
     #[serde(default, skip_serializing)]
     pub stale: Option<String>,
 }
@@ -73,7 +73,7 @@ pub enum Change {
         /// The new row.
         after: Row,
     },
-    /// A row has other values, and the same key.
+    /// A row was updated, and kept its key.
     #[serde(rename = "u")]
     Update {
         /// The row's table.
@@ -105,17 +105,17 @@ pub enum Change {
         /// The row.
         after: Row,
     },
-    /// A table was created or altered, or is in a snapshot. Existing rows keep their values by the place of the column.
+    /// A table was created or altered, or is in a snapshot. Existing rows keep their values by column position.
     Schema {
         /// The table.
         table: String,
-        /// Its old `CREATE` statement, if it existed.
+        /// The table's old `CREATE` statement, if the table existed.
         before: Option<String>,
-        /// Its new `CREATE` statement.
+        /// The table's new `CREATE` statement.
         after: String,
-        /// The columns that its rows have, in order.
+        /// The table's columns, in order.
         columns: Vec<Column>,
-        /// The columns of its primary key, if it has one.
+        /// The primary key's columns, if any.
         key: Vec<String>,
         /// The values that existing rows have in added columns.
         added: Row,
@@ -142,7 +142,7 @@ pub enum Change {
         /// The table.
         table: String,
     },
-    /// A change of a later version.
+    /// A kind of change from a newer release.
     #[serde(other)]
     Unknown,
 }
@@ -150,9 +150,9 @@ pub enum Change {
 /// A column of a table.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Column {
-    /// Its name.
+    /// The column's name.
     pub name: String,
-    /// Its declared type, which may be empty.
+    /// The column's declared type, which may be empty.
     #[serde(rename = "type")]
     pub declared_type: String,
 }
@@ -202,11 +202,11 @@ impl<'de> Visitor<'de> for RowVisitor {
 /// A failure after a stream has begun.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StreamError {
-    /// The HTTP status that it would have had before.
+    /// The HTTP status that the failure would have had before the stream began.
     pub status: u16,
-    /// Its [code](FailureKind::code).
+    /// The failure's [code](FailureKind::code).
     pub code: u32,
-    /// The [name](FailureKind::name) of its kind.
+    /// The [name](FailureKind::name) of the failure's kind.
     pub kind: String,
     /// What went wrong.
     pub message: String,
@@ -223,7 +223,7 @@ impl From<Failure> for StreamError {
     }
 }
 
-/// A kind of a later version becomes one with the same status.
+/// An unknown kind from a newer release is mapped to a known kind with the same status.
 impl From<StreamError> for Failure {
     fn from(error: StreamError) -> Self {
         let mut kinds = FailureKind::ALL.into_iter();

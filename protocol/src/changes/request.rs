@@ -12,7 +12,7 @@ use crate::{Bookmark, Failure, Moment};
 /// The version of the order of changes. Cursors that count in another order fail their check.
 const ORDER_VERSION: u8 = 1;
 
-/// What a consumer asks for. Every field is written as a plain value, so that it fits a URL.
+/// The parameters of a change stream. Every field is serialized as a scalar, so that it fits in a URL.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ChangesRequest {
@@ -29,7 +29,7 @@ pub struct ChangesRequest {
     pub tables: Option<Tables>,
     /// The form of the changes.
     pub format: Format,
-    /// Asks for messages of at most this size, if that is below the node's own limit. A larger change comes alone.
+    /// The maximum message size, if below the node's own limit. A larger change is sent in a message of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part_bytes: Option<u64>,
 }
@@ -79,10 +79,10 @@ impl ChangesRequest {
 #[serde(try_from = "String", into = "String")]
 #[display(rename_all = "lowercase")]
 pub enum Since {
-    /// At the present state of the node that is asked.
+    /// Start at the serving node's current state.
     #[default]
     Now,
-    /// With all rows of that state.
+    /// Start with a snapshot of all current rows.
     Snapshot,
     /// After a cursor or a bookmark.
     #[from(Cursor, Bookmark)]
@@ -191,7 +191,7 @@ impl Tables {
         Ok(Self(all))
     }
 
-    /// Whether this table is among them.
+    /// Whether `table` is in the set.
     pub fn contains(&self, table: &str) -> bool {
         self.names().any(|name| name.eq_ignore_ascii_case(table))
     }

@@ -1,21 +1,21 @@
-//! Accounts, users and tokens, of which there is one each: D1's tools look for them before they begin.
+//! A placeholder account, user and token. D1's tools request them before anything else.
 
 use serde::{Deserialize, Serialize};
 
-/// The account that lists show. Paths take any other name as well.
+/// The id of the only listed account. URL paths accept any other account id too.
 pub const ACCOUNT: &str = "tidemark";
 
 /// An account.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Account {
-    /// What it is called in paths.
+    /// The account's id in URL paths.
     pub id: String,
-    /// For people.
+    /// The display name.
     pub name: String,
 }
 
 impl Account {
-    /// The account `id`.
+    /// Creates an account with this id.
     pub fn new(id: impl Into<String>) -> Self {
         Self {
             id: id.into(),
@@ -24,7 +24,7 @@ impl Account {
     }
 }
 
-/// What connects the user with the account.
+/// The user's membership in the account.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Membership {
     /// The identifier.
@@ -33,7 +33,7 @@ pub struct Membership {
     pub status: String,
     /// The account.
     pub account: Account,
-    /// What the user may do there: everything.
+    /// The user's roles, which always grant everything.
     pub roles: Vec<String>,
 }
 
@@ -48,12 +48,12 @@ impl Default for Membership {
     }
 }
 
-/// The user. A token stands for no person, so the address is nobody's.
+/// The placeholder user. Tokens belong to no person, so the email address is a dummy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct User {
-    /// Their identifier.
+    /// The user's id.
     pub id: String,
-    /// Their address.
+    /// The dummy email address.
     pub email: String,
 }
 
@@ -66,10 +66,10 @@ impl Default for User {
     }
 }
 
-/// A token that was let in.
+/// The status of a valid token.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TokenStatus {
-    /// Its identifier: the same for all, since tokens have no names here.
+    /// The token's id. It is a constant, since tokens have no names here.
     pub id: String,
     /// Always `active`.
     pub status: String,

@@ -1,8 +1,7 @@
 //! What a Worker's D1 binding sends and understands, where it differs from the REST API.
 //!
-//! The body is one statement, `{"sql", "params"?}`, or an array of them, which is one transaction. A
-//! success is the bare array that [`crate::render`] writes; a failure is one object, because of an array
-//! the binding looks at the first element alone:
+//! The body is one statement, `{"sql", "params"?}`, or an array of them, which is one transaction. A success is the bare array that
+//! [`crate::render`] writes; a failure is one object, because the binding reads only the first element of an array:
 //!
 //! ```text
 //! {"success":false,"error":"<message>"}
@@ -36,14 +35,14 @@ pub fn parse_binding(
     Ok(statements)
 }
 
-/// The failed element of an answer, or all of the answer.
+/// An error result: either the whole response, or its last array element.
 #[derive(Clone, Copy, Serialize)]
 struct Failed<'f> {
     success: bool,
     error: &'f str,
 }
 
-/// An element that stands for a text before the one that failed. `exec()` adds up the durations.
+/// A placeholder result for a statement before the failed one. It has `meta`, because `exec()` sums the durations.
 #[derive(Clone, Copy, Serialize)]
 struct Before {
     success: bool,
@@ -73,8 +72,8 @@ pub fn write_binding_failure(failure: &Failure) -> Vec<u8> {
     serde_json::to_vec(&failed).expect("a string into a Vec")
 }
 
-/// The answer to a binding whose `execute` failed: behind an element for each text before the one that
-/// did. Nothing of those remains, but the binding counts them.
+/// Writes the response to a binding's failed `execute`: a placeholder for each earlier statement, then the error. The earlier ones
+/// were rolled back, but the binding counts them.
 pub fn write_exec_failure(failure: &Failure) -> Vec<u8> {
     let Some(count) = failure.text.filter(|count| *count > 0) else {
         return write_binding_failure(failure);
@@ -94,7 +93,7 @@ pub fn write_exec_failure(failure: &Failure) -> Vec<u8> {
     serde_json::to_vec(&elements).expect("strings and numbers into a Vec")
 }
 
-/// Programs for D1 know what to repeat by these words alone: they see neither status nor header.
+/// Prefixes retryable errors with D1's wording. D1 programs see no status or header, so they retry by the message alone.
 fn words(failure: &Failure) -> Cow<'_, str> {
     let Failure { kind, message, .. } = failure;
     let known = if *kind == FailureKind::Unavailable {

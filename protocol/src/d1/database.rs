@@ -1,4 +1,4 @@
-//! Databases as the API shows them, and what makes one.
+//! The API's representation of a database, and the request bodies that create or edit one.
 
 use std::fmt;
 
@@ -23,17 +23,17 @@ const NAME_RESERVED: &str = "catalogue";
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReplicationMode {
-    /// In every region.
+    /// Replicas in every region may hold the database.
     #[default]
     Auto,
-    /// Nowhere.
+    /// No replica holds the database.
     Disabled,
 }
 
 /// The `read_replication` of a database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ReadReplication {
-    /// Whether replicas hold it.
+    /// Whether replicas hold the database.
     pub mode: ReplicationMode,
 }
 
@@ -47,29 +47,29 @@ impl From<bool> for ReadReplication {
     }
 }
 
-/// A database, as `create` and `get` answer it.
+/// A database in the response of `create` and `get`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Database {
     /// The identifier.
     pub uuid: DatabaseId,
     /// The name.
     pub name: String,
-    /// Always `production`: wrangler refuses some commands for older ones.
+    /// Always `production`: wrangler refuses some commands for older versions.
     pub version: String,
-    /// ISO 8601 with milliseconds and `Z`.
+    /// The creation time, in ISO 8601 with milliseconds and `Z`.
     pub created_at: String,
-    /// User tables.
+    /// The number of user tables.
     pub num_tables: u64,
-    /// Bytes.
+    /// The database's size in bytes.
     pub file_size: u64,
-    /// Where data may lie, if that was limited.
+    /// The jurisdiction that the data must stay in, if any.
     pub jurisdiction: Option<String>,
-    /// Whether replicas hold it.
+    /// Whether replicas hold the database.
     pub read_replication: ReadReplication,
-    /// The bytes that its file may grow to, if it has a limit of its own.
+    /// The maximum file size in bytes, if the database has its own limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
-    /// What limits its tokens.
+    /// The restrictions on the database's tokens.
     #[serde(flatten)]
     pub restrictions: Restrictions,
     /// Region of the primary.
@@ -78,12 +78,12 @@ pub struct Database {
     pub created_in_region: String,
     /// The hint given at creation.
     pub primary_location_hint: Option<String>,
-    /// Its cell, in a cluster of several.
+    /// The database's cell, if the cluster has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cell: Option<CellId>,
 }
 
-/// A database, as `list` answers it.
+/// A database in the response of `list`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DatabaseSummary {
     /// The identifier.
@@ -92,14 +92,14 @@ pub struct DatabaseSummary {
     pub name: String,
     /// Always `production`.
     pub version: String,
-    /// ISO 8601 with milliseconds and `Z`.
+    /// The creation time, in ISO 8601 with milliseconds and `Z`.
     pub created_at: String,
-    /// Where data may lie, if that was limited.
+    /// The jurisdiction that the data must stay in, if any.
     pub jurisdiction: Option<String>,
-    /// The region in which it takes writes, in a cluster of several cells.
+    /// The region in which the database accepts writes, if the cluster has several cells.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running_in_region: Option<String>,
-    /// Its cell, in a cluster of several.
+    /// The database's cell, if the cluster has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cell: Option<CellId>,
 }
@@ -153,21 +153,21 @@ pub struct CreateBody {
     /// The cell that must take the database. It overrides the hint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cell: Option<CellId>,
-    /// Where data may lie.
+    /// The jurisdiction that the data must stay in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jurisdiction: Option<String>,
-    /// Whether replicas hold it; they do unless told otherwise.
+    /// Whether replicas hold the database. By default they do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_replication: Option<ReadReplication>,
-    /// The bytes that its file may grow to, in place of the cell's default.
+    /// The maximum file size in bytes. It overrides the cell's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
-    /// The database that it begins as a copy of. D1's route refuses this, because earlier versions would ignore it there.
+    /// The database to copy the initial content from. D1's route refuses this, because earlier versions would ignore it there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub template: Option<String>,
 }
 
-/// The body of `PUT`, which must say everything, and of `PATCH`.
+/// The body of `PUT` (a full update) and of `PATCH` (a partial one).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct EditBody {
     /// The name that the database has. It cannot be changed.
@@ -176,7 +176,7 @@ pub struct EditBody {
     /// Whether replicas hold the database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_replication: Option<ReadReplication>,
-    /// How large its file may grow. Even a `PUT` leaves that unchanged if it is missing, because D1's clients do not know it.
+    /// The maximum file size. If it is missing, even a `PUT` keeps the old limit, because D1's clients never send it.
     #[serde(
         default,
         deserialize_with = "given",
@@ -186,15 +186,15 @@ pub struct EditBody {
     /// What tokens without the right `administer` may do with the database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<DatabaseAccess>,
-    /// Leaves the access as it is if it is this. So one request can raise or lower a suspension without undoing another's.
+    /// Ignore `access` if the current level equals this. So a request can change a suspension without undoing another request's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unless_access: Option<DatabaseAccess>,
-    /// Whether to end all tokens that nodes have minted for the database so far.
+    /// Whether to invalidate all tokens that nodes have minted for the database so far.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rotate_tokens: bool,
 }
 
-/// Tells `null` from a missing property.
+/// Distinguishes `null` from a missing property.
 fn given<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SizeLimit>, D::Error> {
     SizeLimit::deserialize(from).map(Some)
 }
@@ -216,7 +216,7 @@ impl EditBody {
         parsed(body)
     }
 
-    /// Refuses another name than `current`, which the database has.
+    /// Fails if the body has a name other than the database's `current` one.
     pub fn check_name(&self, current: &str) -> Result<(), Failure> {
         match &self.name {
             Some(name) if name != current => {
@@ -227,7 +227,7 @@ impl EditBody {
         }
     }
 
-    /// The request to the node. `whole`: the body stands for the whole database, not for changes.
+    /// Validates the body and converts it to the node's request. `whole` is true for a full update (`PUT`).
     pub fn validate(self, whole: bool) -> Result<EditDatabase, Failure> {
         let read_replication = self.read_replication;
         if whole && read_replication.is_none() {
@@ -247,7 +247,7 @@ impl EditBody {
 /// The body of `undelete`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 pub struct UndeleteBody {
-    /// Another name than the database had.
+    /// A new name for the undeleted database.
     #[serde(default)]
     pub new_name: Option<String>,
 }
@@ -266,16 +266,16 @@ impl UndeleteBody {
     }
 }
 
-/// The body of `branch`. Of the two that name a moment there is one at most; without them it is the present.
+/// The body of `branch`. At most one of `bookmark` and `timestamp` is set. Without them, the current state is branched.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BranchBody {
     /// The name of the new database.
     #[serde(default)]
     pub name: Option<String>,
-    /// A state of the other one.
+    /// The bookmark of the parent's state to branch from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bookmark: Option<String>,
-    /// The newest state at this time.
+    /// Branch from the parent's newest state at this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timestamp: Option<String>,
 }
@@ -286,7 +286,7 @@ impl BranchBody {
         parsed(body)
     }
 
-    /// The name, once it is known to be sound.
+    /// Validates and returns the new database's name.
     pub fn name(&self) -> Result<&str, Failure> {
         let name = self.name.as_deref();
         let name = name.ok_or_else(|| invalid_property("name", "Required"))?;
@@ -298,7 +298,7 @@ impl BranchBody {
 /// Reads the JSON object of a request's body.
 pub fn parsed<'b, T: Deserialize<'b>>(body: &'b [u8]) -> Result<T, Failure> {
     let read = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
-    // Serde would take a list for the values of an object.
+    // Reject an array, which serde would accept as the struct's fields in order.
     match body.trim_ascii_start() {
         [b'[', ..] => Err(malformed(&"a list, where an object is expected")),
         _ => Ok(read),
@@ -311,7 +311,7 @@ impl CreateBody {
         parsed(body)
     }
 
-    /// The request to the node, once every property is known to be sound.
+    /// Validates the body and converts it to the node's request.
     pub fn validate(self) -> Result<CreateDatabase, Failure> {
         let name = self
             .name
@@ -329,7 +329,7 @@ impl CreateBody {
         if let Some(given) = &self.jurisdiction
             && !is_jurisdiction(given)
         {
-            // Which there are, the node knows that makes the database.
+            // Only the syntax is checked here. The node that creates the database checks that the jurisdiction exists.
             let text = format!("'{given}' is not of lowercase letters, digits and '-'");
             return Err(invalid_property("jurisdiction", text));
         }
@@ -346,8 +346,8 @@ impl CreateBody {
     }
 }
 
-/// Whether `name` may name a database: `^[a-zA-Z0-9][a-zA-Z0-9_-]*$`, and no UUID, since wherever a
-/// database is asked for its UUID or its name will do.
+/// Checks that `name` matches `^[a-zA-Z0-9][a-zA-Z0-9_-]*$`. It must not be a UUID, since requests accept either a database's UUID or
+/// its name.
 pub fn check_name(name: &str) -> Result<(), Failure> {
     let shaped = name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name
@@ -370,12 +370,12 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// D1's text for a property that will not do.
+/// Builds D1's error for an invalid property.
 pub fn invalid_property(name: &str, reason: impl fmt::Display) -> Failure {
     Failure::bad_request(format!("Invalid property: {name} => {reason}"))
 }
 
-/// Refuses a request that cannot be read.
+/// Builds the error for a request that cannot be parsed.
 pub fn malformed(reason: &dyn fmt::Display) -> Failure {
     Failure::bad_request(format!("The request is malformed: {reason}"))
 }

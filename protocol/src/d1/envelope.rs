@@ -8,35 +8,35 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::error::Failure;
 
-/// What precedes the `result` of a success.
+/// The JSON before the `result` of a successful response.
 pub const ENVELOPE_HEAD: &[u8] = br#"{"result":"#;
-/// What follows it.
+/// The JSON after the `result` of a successful response.
 pub const ENVELOPE_TAIL: &[u8] = br#","success":true,"errors":[],"messages":[]}"#;
 
 /// An answer of the v4 API, as a client reads it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Envelope<T> {
-    /// What was asked for; `None` on failure.
+    /// The payload. `None` on failure.
     pub result: Option<T>,
-    /// Whether it worked.
+    /// Whether the request succeeded.
     pub success: bool,
-    /// Why not.
+    /// The errors of a failed request.
     #[serde(default)]
     pub errors: Vec<ErrorItem>,
-    /// Remarks.
+    /// Informational messages.
     #[serde(default)]
     pub messages: Vec<ErrorItem>,
-    /// Which page of a list this is.
+    /// The pagination of a list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_info: Option<ResultInfo>,
 }
 
-/// One error or remark.
+/// One error or informational message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ErrorItem {
     /// D1's code, or one of our own.
     pub code: u32,
-    /// For people.
+    /// The human-readable message.
     pub message: String,
 }
 
@@ -49,12 +49,12 @@ impl From<&Failure> for ErrorItem {
     }
 }
 
-/// Which page of a list an answer is.
+/// The pagination of a list response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ResultInfo {
-    /// From 1.
+    /// The page number, starting at 1.
     pub page: u64,
-    /// Items a full page has.
+    /// The page size.
     pub per_page: u64,
     /// Items on this page.
     pub count: u64,
@@ -69,7 +69,7 @@ pub struct StatementResult<R> {
     pub results: R,
     /// Always true: a failed statement fails the request.
     pub success: bool,
-    /// What it cost and changed.
+    /// The statement's cost and effects.
     pub meta: Meta,
 }
 
@@ -82,7 +82,7 @@ pub struct Meta {
     pub served_by_region: String,
     /// Whether the primary answered.
     pub served_by_primary: bool,
-    /// Times.
+    /// The execution times.
     pub timings: Timings,
     /// Milliseconds in SQLite.
     pub duration: f64,
@@ -100,7 +100,7 @@ pub struct Meta {
     pub rows_read: u64,
     /// Rows written, index entries included.
     pub rows_written: u64,
-    /// Tries it took.
+    /// The number of attempts.
     pub total_attempts: u32,
 }
 
@@ -111,7 +111,7 @@ pub struct Timings {
     pub sql_duration_ms: f64,
 }
 
-/// Reads an integer that may have passed through a double: the largest rowid comes out above itself.
+/// Deserializes an integer that may have been converted to a double, which rounds the largest rowid up beyond `i64`.
 fn integer<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

@@ -29,28 +29,27 @@ use crate::error::{Failure, FailureKind};
 use crate::render::ValueForm;
 use crate::value::{Statement, Value};
 
-/// A list of more parameters than this gives its spare capacity back.
+/// A parameter list longer than this is shrunk to fit.
 const SHRUNK_FROM: usize = 64;
 
-/// Bounds of one query. SQL is bounded by the body as a whole, and statement by statement by the engine,
-/// which knows where one ends.
+/// The limits of one query. SQL length is limited elsewhere: by the body's size, and per statement by the engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueryBounds {
-    /// Statements of a batch.
+    /// The most statements in a batch.
     pub statements_max: usize,
-    /// Parameters of one statement.
+    /// The most parameters of one statement.
     pub params_max: usize,
-    /// Parameters of all statements together. One takes two bytes in a body and 32 in memory.
+    /// The most parameters of all statements together. Each takes as little as 2 bytes in a body, but 32 in memory.
     pub values_max: usize,
 }
 
 impl Default for QueryBounds {
     fn default() -> Self {
-        // SQLite's own defaults; D1's narrower ones are a profile of the engine.
+        // SQLite's own defaults. D1's stricter limits are an option of the engine.
         Self {
             statements_max: 10_000,
             params_max: 32_766,
-            // They take up to 160 MiB. The body, SQLite and the transaction need the rest of 512 MiB.
+            // This many values take up to 160 MiB. The body, SQLite and the transaction need the rest of 512 MiB.
             values_max: 4 << 20,
         }
     }
@@ -63,7 +62,7 @@ pub enum BadQuery {
     /// Not JSON, or of the wrong shape.
     #[error("The request is malformed: {reason}")]
     Malformed {
-        /// What the parser says.
+        /// The parser's error message.
         reason: String,
     },
     /// Neither `sql` nor `batch`.
@@ -80,26 +79,26 @@ pub enum BadQuery {
         /// Index in the batch.
         statement: usize,
     },
-    /// A value that no parameter can have.
+    /// A parameter has an invalid value.
     #[error("Invalid property: {place} => {reason}")]
     Parameter {
-        /// Where it stands.
+        /// The parameter's location in the body.
         place: Place,
-        /// Why it will not do.
+        /// Why the value is invalid.
         reason: String,
     },
-    /// A batch over the bound.
+    /// The batch has too many statements.
     #[error("the batch has more than {max} statements")]
     TooManyStatements {
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// A list of parameters over the bound.
+    /// A statement has too many parameters.
     #[error("{place} exceeds the limit of {max} parameters")]
     TooManyParameters {
-        /// The first one over the bound.
+        /// The first parameter over the limit.
         place: Place,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
     /// The statements together have too many parameters.
@@ -134,10 +133,10 @@ impl From<BadQuery> for Failure {
     }
 }
 
-/// Where a parameter stands in a body.
+/// The location of a parameter in a request body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
-    /// Index in the batch, if it is one.
+    /// The statement's index, if the body is a batch.
     pub statement: Option<usize>,
     /// Index among the parameters.
     pub parameter: usize,
@@ -186,20 +185,20 @@ pub fn parse_params(
 
 type Json<'b> = serde_json::Deserializer<serde_json::de::SliceRead<'b>>;
 
-/// What all visitors share.
+/// The parser state shared by all serde visitors.
 pub(super) struct Context {
     form: ValueForm,
     bounds: QueryBounds,
-    /// Index in the batch of the statement in hand.
+    /// The current statement's index in the batch.
     statement: Option<usize>,
     /// Parameters read so far, of all statements.
     values: usize,
-    /// Why the parse was broken off, when it was for a reason of ours.
+    /// The validation error that aborted parsing, if any.
     refusal: Option<BadQuery>,
 }
 
 impl Context {
-    /// Has `read` read all of `body`.
+    /// Parses `body` with `read`, and rejects trailing input.
     pub(super) fn parse<'b, T>(
         form: ValueForm,
         bounds: &QueryBounds,
@@ -518,7 +517,7 @@ impl<'de> Visitor<'de> for ParamVisitor<'_> {
                 "-Infinity" => Some(Value::Real(f64::NEG_INFINITY)),
                 _ => None,
             },
-            // An unreadable tag is refused as such; broken JSON would be refused later anyhow.
+            // Report any error here as an invalid tag. Broken JSON is refused either way.
             Ok(None) | Err(_) => None,
         };
         match value {
@@ -570,7 +569,7 @@ impl<'de> Visitor<'de> for ByteVisitor {
     }
 
     fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
-        // What JSON makes of NaN in a typed array; JavaScript turns both into 0.
+        // JSON encodes NaN as `null`, and JavaScript stores both as 0 in a byte array.
         Ok((!self.exact).then_some(0))
     }
 

@@ -14,7 +14,7 @@ fn parse(form: ValueForm, body: &str) -> Result<Vec<Statement>, BadQuery> {
     parse_query(body.as_bytes(), form, &QueryBounds::default())
 }
 
-/// What `json` becomes as the only parameter.
+/// Parses `json` as the only parameter of a statement.
 fn parameter(form: ValueForm, json: &str) -> Result<Value, String> {
     let body = format!(r#"{{"sql":"s","params":[{json}]}}"#);
     let mut statements = parse(form, &body).map_err(|bad| bad.to_string())?;
@@ -45,7 +45,7 @@ fn single_statement_and_batch_are_told_apart() {
             ],
         ),
         (r#"{"sql":""}"#, vec![statement("", vec![])]),
-        // As JSON.parse has it: the last of several wins.
+        // As in JSON.parse, the last of duplicate keys wins.
         (r#"{"sql":"a","sql":"b"}"#, vec![statement("b", vec![])]),
     ] {
         assert_eq!(parse(ValueForm::D1, body), Ok(want), "{body}");

@@ -1,11 +1,11 @@
-//! Notices that a file of SQL was cut off. An export says so for certain, and other files can only raise a suspicion.
+//! Detects a truncated SQL file: reliably for a Tidemark export, and heuristically for other files.
 
 use std::io::{self, BufRead, Read as _};
 
 use super::{FIRST_LINE, LAST_LINE, SECOND_LINE, TRANSACTION_BEGIN};
 use crate::sql::{comment_closer, tokens};
 
-/// Only so many bytes of a line are looked at.
+/// Only this many bytes of each line are inspected.
 const LINE_BYTES_MAX: u64 = 256;
 /// A statement that begins with one of these words does no harm if its end is missing.
 const HARMLESS: [&str; 6] = ["SELECT", "VALUES", "EXPLAIN", "COMMIT", "END", "ROLLBACK"];
@@ -20,14 +20,14 @@ pub struct CutOff {
     line: u64,
 }
 
-/// Follows the lines of a file, and demands [`LAST_LINE`] for each [`SECOND_LINE`]. Other lines may be anywhere.
+/// Detects a truncated export, line by line: it requires a [`LAST_LINE`] for each [`SECOND_LINE`]. Other lines may be anywhere.
 ///
-/// Values cannot be taken for these lines, because an export writes them without line breaks.
+/// Values cannot be mistaken for these lines, because an export writes them without line breaks.
 #[derive(Clone, Debug, Default)]
 pub struct EndCheck {
     lines: u64,
     follows_first_line: bool,
-    /// The export whose last line has not come yet.
+    /// The error to report if the file ends now. Set from an export's second line until its last.
     open: Option<CutOff>,
 }
 
@@ -62,7 +62,7 @@ impl EndCheck {
         Ok(check.end())
     }
 
-    /// Takes the next line. Fails if another export begins before the last one has ended.
+    /// Checks the next line. Fails if another export begins before the last one has ended.
     pub fn line(&mut self, line: &[u8]) -> Result<(), CutOff> {
         self.lines += 1;
         let line = line
@@ -71,7 +71,7 @@ impl EndCheck {
             .trim_ascii();
         let is_first = line == FIRST_LINE.trim_end().as_bytes();
         let follows_first_line = std::mem::replace(&mut self.follows_first_line, is_first);
-        // Somebody's own comment may begin with a line that has only `/*`.
+        // Detect a truncated second line. A bare `/*` does not count, as it may start a user's own comment.
         let is_part_of_second = follows_first_line
             && line.len() > "/*".len()
             && SECOND_LINE.as_bytes().starts_with(line);
@@ -84,7 +84,7 @@ impl EndCheck {
         Ok(())
     }
 
-    /// Fails if the file may not end here.
+    /// Fails if an export has begun and its last line is still missing.
     pub fn end(&self) -> Result<(), CutOff> {
         self.open.map_or(Ok(()), Err)
     }
@@ -95,7 +95,7 @@ fn comment_of(line: &str) -> &[u8] {
     comment.trim_end().as_bytes()
 }
 
-/// Returns a warning if a text may be the beginning of a longer one. It must begin between two statements.
+/// Returns a warning if `sql` looks truncated. `sql` must start at a statement boundary.
 pub fn cut_off_warning(sql: &str) -> Option<&'static str> {
     let (mut unfinished, mut end) = (None, 0);
     for token in tokens(sql) {

@@ -1,22 +1,22 @@
-//! Values as SQL text that gives back the same value, byte for byte.
+//! Writes values as SQL literals that round-trip byte for byte.
 
 use crate::value::ValueRef;
 
-/// Digits of a number up to here are an integer that a double holds.
+/// A double represents any integer of up to this many digits exactly.
 const DIGITS_EXACT_MAX: usize = 15;
 /// The bytes of a long value that are written at a time.
 const PART_BYTES: usize = 16 << 10;
 
-/// A value as SQL text on one line, that gives back the same value wherever SQLite reads it.
+/// Writes a value as a one-line SQL literal that any SQLite reads back exactly.
 pub fn write_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
     write_value_for(out, value, |digits| {
-        // So few digits without an exponent are divided once by a power of ten that a double holds too.
+        // A short literal without an exponent is safe: parsing it is one division of two exact doubles.
         let is_short = digits.len() <= DIGITS_EXACT_MAX && !digits.contains('e');
         is_short.then(|| digits.parse().ok()).flatten()
     });
 }
 
-/// Like [`write_value`], for a given SQLite. `reads` says which double SQLite makes of a literal: it is not always the nearest.
+/// Like [`write_value`], for a given SQLite. `reads` returns the double that it parses a literal to, not always the nearest.
 pub fn write_value_for(
     out: &mut Vec<u8>,
     value: ValueRef<'_>,
@@ -53,7 +53,7 @@ fn real(out: &mut Vec<u8>, real: f64, mut reads: impl FnMut(&str) -> Option<f64>
         });
         return;
     }
-    // The shortest digits whose nearest double it is, with a point or an exponent.
+    // `{:?}` gives the shortest digits that round-trip, always with a point or an exponent.
     let digits = format!("{real:?}");
     let back = reads(&digits).map(f64::to_bits);
     // SQLite stores no negative zero.
@@ -64,7 +64,7 @@ fn real(out: &mut Vec<u8>, real: f64, mut reads: impl FnMut(&str) -> Option<f64>
     }
 }
 
-/// An odd integer times or by powers of two: all of them, and all on the way, are doubles.
+/// Writes a double as an odd integer multiplied or divided by powers of two. Every operand and intermediate is exact.
 fn exact(real: f64) -> String {
     const FRACTION_BITS: u32 = 52;
     let bits = real.to_bits();
@@ -91,12 +91,12 @@ fn exact(real: f64) -> String {
     text
 }
 
-/// Line ends go through `replace`, as in D1's exports: tools that handle the file change raw ones.
+/// Writes a text literal. Line breaks are escaped with `replace()`, as in D1's exports, because tools alter raw ones.
 fn text(out: &mut Vec<u8>, bytes: &[u8], mut take: impl FnMut(&mut Vec<u8>)) {
     let has = |byte: u8| bytes.contains(&byte);
     let (feed, carriage) = (has(b'\n'), has(b'\r'));
     let plain = std::str::from_utf8(bytes).is_ok() && !has(0);
-    // With a backslash of its own the text might contain what would be replaced.
+    // Fall back to hex. A backslash in the text could be confused with the escapes for line breaks.
     if !plain || ((feed || carriage) && has(b'\\')) {
         out.extend_from_slice(b"CAST(");
         hex(out, bytes, take);

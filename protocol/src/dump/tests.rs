@@ -1,4 +1,4 @@
-//! What values look like in a dump. Whole dumps are tested where a database is.
+//! How values are written in a dump. Whole dumps are tested in the engine crate.
 
 use super::literal::{quoted, write_value_for};
 use crate::value::ValueRef;
@@ -44,7 +44,7 @@ fn a_double_that_its_digits_miss_is_written_as_integers() {
         write_value_for(&mut out, ValueRef::Real(real), |_| None);
         assert_eq!(String::from_utf8_lossy(&out), want);
     }
-    // Whatever the double, calculating gives it back.
+    // For any double, evaluating the written expression gives the same value.
     let mut bits = 1_u64;
     for _ in 0..10_000 {
         bits = bits

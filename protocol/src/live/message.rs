@@ -8,10 +8,10 @@ use crate::d1::{ErrorItem, QueryBounds, parse_params};
 use crate::render::ValueForm;
 use crate::{Bookmark, Failure, Statement};
 
-/// The longest message of a client. A longer one ends the socket, so clients refuse such a watch themselves.
+/// The maximum size of a client message. A longer one closes the socket, so clients check this before sending a watch.
 pub const MESSAGE_BYTES_MAX: usize = 128 << 10;
 
-/// The values of one row, in the socket's form.
+/// The values of one row, in the encoding that the socket's `hello` chose.
 pub type Row = Vec<Json>;
 
 /// A message from a client.
@@ -20,7 +20,7 @@ pub type Row = Vec<Json>;
 pub enum ClientMessage {
     /// The first message. It has no reply.
     Hello {
-        /// The client's token, unless the request had it.
+        /// The client's token, unless the HTTP request carried it.
         #[serde(skip_serializing_if = "Option::is_none")]
         token: Option<String>,
         /// The form of parameters and rows, as in the header `tidemark-values`.
@@ -31,7 +31,7 @@ pub enum ClientMessage {
     Watch(WatchMessage),
     /// Replaces a token before it expires. It has no reply, and the watches continue.
     Token {
-        /// The watch whose token it replaces. Without one it is the socket's, which counts for all watches that have none of their own.
+        /// The watch whose token to replace. `None`: the socket's token, which applies to all watches without their own.
         #[serde(skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
         /// The new token.
@@ -39,7 +39,7 @@ pub enum ClientMessage {
     },
     /// Ends a watch or a stream of changes.
     Unwatch {
-        /// The client's number for it.
+        /// The client's id for the watch or stream.
         id: u64,
     },
     /// Asks for a `state` at this bookmark or later, even if no answer changes.
@@ -64,13 +64,13 @@ pub struct WatchMessage {
     pub id: u64,
     /// One statement that only reads.
     pub sql: String,
-    /// The values of its parameters.
+    /// The statement's parameter values.
     #[serde(default)]
     pub params: Vec<Json>,
     /// The first answer is at this bookmark or later.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<Bookmark>,
-    /// Names the answer that the client has.
+    /// The ETag of the result that the client already has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etag: Option<ETag>,
     /// Whether the client accepts patches.
@@ -115,24 +115,24 @@ impl WatchMessage {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum ServerMessage {
-    /// The answers that changed. These and all earlier ones are true at the bookmark, except those with `every`.
+    /// The results that changed. They and the unchanged ones are all current at `bookmark`, except for watches with `every`.
     State {
-        /// The bookmarks of one socket never go back.
+        /// The state that the results reflect. It never goes back on one socket.
         bookmark: Bookmark,
-        /// A heartbeat has none.
+        /// The changed results. Empty in a heartbeat.
         answers: Vec<Answer>,
         /// Why the node may lack newer states.
         #[serde(skip_serializing_if = "Option::is_none")]
         stale: Option<String>,
     },
-    /// The node has lost its source, so the answers may be old. The next `state` without `stale` ends that.
+    /// The node has lost contact with its leader, so results may be stale until the next `state` without `stale`.
     Stale {
         /// The reason, for people.
         message: String,
     },
     /// Ends one watch or stream, or without an `id` the socket.
     Error {
-        /// The client's number for what has ended.
+        /// The client's id for the watch or stream that ended.
         #[serde(skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
         /// The HTTP status that a request would have got.
@@ -144,7 +144,7 @@ pub enum ServerMessage {
         /// The reason, for people.
         message: String,
     },
-    /// A message of a stream of changes, or of a later version.
+    /// A change stream's message, or a message type from a newer release.
     #[serde(other)]
     Other,
 }
@@ -167,7 +167,7 @@ impl ServerMessage {
 pub struct Answer {
     /// The client's number for the watch.
     pub id: u64,
-    /// Names the whole new answer.
+    /// The ETag of the complete new result.
     pub etag: ETag,
     /// The state that a query with `every` has read.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -178,10 +178,10 @@ pub struct Answer {
     /// All rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rows: Option<Vec<Row>>,
-    /// Turns the last rows into the new ones. The columns stay.
+    /// The edits that turn the previous rows into the new ones. The columns are unchanged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub patch: Option<Vec<Splice>>,
-    /// The query fails in this state. The watch continues.
+    /// The query's error in this state. The watch continues.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<ErrorItem>,
 }
@@ -197,7 +197,7 @@ pub struct Splice<R = Row> {
     pub insert: Vec<R>,
 }
 
-/// A patch was made for other rows.
+/// A patch is out of range for the rows that it is applied to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a patch reaches row {end} of an answer with {count} rows")]
 pub struct PatchError {
@@ -205,7 +205,7 @@ pub struct PatchError {
     count: usize,
 }
 
-/// Applies a patch. After an error the rows are no answer any more.
+/// Applies a patch. After an error, `rows` may be partly patched and must be discarded.
 pub fn apply_patch<R>(rows: &mut Vec<R>, patch: Vec<Splice<R>>) -> Result<(), PatchError> {
     for Splice { at, delete, insert } in patch {
         let (end, count) = (at.saturating_add(delete), rows.len());

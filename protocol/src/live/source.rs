@@ -16,24 +16,24 @@ use crate::{
 /// A node's watched queries. A [`DatabaseId`] is the UUID here. The gateway checks all rights.
 #[async_trait]
 pub trait QuerySource: Debug + Send + Sync + 'static {
-    /// Answers one query, without SQL if no write has touched what it last read. Equal requests share one run.
+    /// Answers one query, from the cache if no write has touched the data that it read. Identical requests share one run.
     async fn read(&self, request: Read) -> Result<ReadOutcome, Failure>;
 
     /// Begins the live queries of one socket. Returns `None` if this node has no copy, so that the gateway must forward them.
     fn subscribe(&self, database: DatabaseId, form: ValueForm) -> Option<Box<dyn Subscription>>;
 }
 
-/// What belongs to the query of an end user: a statement that must succeed in every state in which the query runs.
+/// A guard on an end user's query: a statement that must succeed in every state in which the query runs.
 #[derive(PartialEq, Debug)]
 pub struct Precondition {
-    /// If SQLite refuses it, the query does not run, and fails with [`Self::unmet`]. That ends a watch.
+    /// The guard statement. If it fails, the query does not run, and fails with [`Self::unmet`]. That ends a watch.
     pub statement: Statement,
-    /// SQLite's errors may quote other users' rows, so neither an answer nor its ETag has their text.
+    /// Whether to keep SQLite's error text out of results and ETags, because it may quote other users' rows.
     pub hides_errors: bool,
 }
 
 impl Precondition {
-    /// The text that stands for every error of SQLite.
+    /// The message that replaces every SQLite error if `hides_errors` is set.
     pub const HIDDEN_ERROR: &str = "The statement failed";
 
     /// Returns the failure of a query whose precondition does not hold.
@@ -42,7 +42,7 @@ impl Precondition {
             .caused_by(Cause::PreconditionUnmet)
     }
 
-    /// Whether this is [`Self::unmet`].
+    /// Whether `failure` is [`Self::unmet`].
     pub fn is_unmet(failure: &Failure) -> bool {
         failure.cause == Some(Cause::PreconditionUnmet)
     }
@@ -50,18 +50,18 @@ impl Precondition {
 
 /// The end user to whom a watch's processor time is charged, also if the watch has ended meanwhile.
 pub trait Payer: Debug + Send + Sync {
-    /// Counts this time. It must not block.
+    /// Charges CPU time to the user. Must not block.
     fn charge(&self, time: Duration);
 }
 
-/// A read by GET.
+/// A read query sent by HTTP GET.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Read {
     /// The query runs on this database.
     pub database: DatabaseId,
     /// One statement that only reads.
     pub statement: Statement,
-    /// Only the query of an end user has one.
+    /// A statement that must succeed before the query runs. Set only for an end user's query.
     pub precondition: Option<Arc<Precondition>>,
     /// The form of the values in the answer.
     pub form: ValueForm,
@@ -69,9 +69,9 @@ pub struct Read {
     pub read: ReadContract,
     /// Bounds the age of the state. [`Freshness::At`] never rebuilds a state: see [`ReadOutcome::Past`].
     pub freshness: Freshness,
-    /// Decides what happens if this node does not reach such a state in time.
+    /// What to do if this node cannot satisfy `read` and `freshness` in time.
     pub on_miss: OnMiss,
-    /// While the answer has this ETag, the read waits for another one. Before the deadline it returns the equal answer.
+    /// For a long poll: wait while the result has this ETag. Shortly before the deadline, return the unchanged result.
     pub unless: Option<ETag>,
     /// The time that the request has left.
     pub deadline: Duration,
@@ -86,7 +86,7 @@ pub enum ReadOutcome {
     Answer(ReadAnswer),
     /// The gateway must forward the request to the leader.
     Forward(Why),
-    /// The read names a past state by something other than a bookmark, or one whose answer is not kept.
+    /// The read asks for a past state that is not given as a bookmark, or whose result is not cached.
     Past,
 }
 
@@ -131,13 +131,13 @@ pub struct Watch {
     pub id: u64,
     /// One statement that only reads.
     pub statement: Statement,
-    /// Only the query of an end user has one.
+    /// A statement that must succeed before the query runs. Set only for an end user's query.
     pub precondition: Option<Arc<Precondition>>,
-    /// Only the watch of an end user has one.
+    /// The account that is charged for CPU time. Set only for an end user's watch.
     pub payer: Option<Arc<dyn Payer>>,
     /// The first answer is at this bookmark or later.
     pub after: Option<Bookmark>,
-    /// Names the answer that the client has.
+    /// The ETag of the result that the client already has.
     pub etag: Option<ETag>,
     /// Whether the client accepts patches.
     pub patch: bool,
@@ -147,14 +147,14 @@ pub struct Watch {
     pub run_max: Option<Duration>,
 }
 
-/// What a [`Subscription`] has for its client.
+/// An event from a [`Subscription`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum Update {
     /// New answers, the reply to `reach`, or a heartbeat.
     State(State),
-    /// The node has lost its source, for this reason. It comes at once, and then in place of heartbeats.
+    /// The node has lost contact with its leader, for the given reason. Sent at once, and then in place of heartbeats.
     Stale(String),
-    /// The ids of watches, each with its share of the rows that runs have read. This is for the limits of their tokens.
+    /// Pairs of a watch's id and its share of the rows read, which count against its token's limits.
     RowsRead(Vec<(u64, u64)>),
     /// One watch has ended. The others continue.
     Refused {
@@ -165,11 +165,11 @@ pub enum Update {
     },
     /// The subscription has ended, because this node cannot serve it any more. The gateway must route it again.
     Forward(Why),
-    /// The subscription has ended, and the client must be told.
+    /// The subscription has failed, and the gateway must report that to the client.
     Failed(Failure),
 }
 
-/// A message `state`.
+/// A serialized `state` message, with its metadata.
 #[derive(Clone, PartialEq, Debug)]
 pub struct State {
     /// The whole message, on one line.
@@ -180,6 +180,6 @@ pub struct State {
     pub etags: Vec<(u64, ETag)>,
     /// The number of rows in the message.
     pub rows: u64,
-    /// The size of all answers that the socket now has.
+    /// The total size of the current results of all the socket's watches.
     pub held_bytes: usize,
 }

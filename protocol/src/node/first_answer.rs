@@ -1,4 +1,4 @@
-//! What the cluster keeps of an operation on a database as a whole, so that a retry gets the first answer.
+//! The stored result of an administrative operation on a database, so that a retry gets the original response.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::bookmark::Bookmark;
 use crate::id::DatabaseId;
 use crate::placement::MoveStatus;
 
-/// The answer to a request that has taken effect.
+/// The stored response to a request that has taken effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FirstAnswer {
     /// The database that the request created or changed.
@@ -22,18 +22,18 @@ pub struct FirstAnswer {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It created, branched or undeleted the database.
+    /// The request created, branched or undeleted the database.
     Created(DatabaseInfo),
-    /// It changed the database's settings.
+    /// The request changed the database's settings.
     Edited(DatabaseInfo),
-    /// It deleted the database.
+    /// The request deleted the database.
     Deleted,
-    /// It deleted the database, and the leader's history lacked the last state.
+    /// The request deleted the database, and the leader's history lacked the last state.
     DeletedWithoutHistory,
-    /// It started a move, or found that none was needed.
+    /// The request started a move, or found that none was needed.
     MoveStarted(MoveStatus),
-    /// It cancelled a move, or found none to cancel.
+    /// The request cancelled a move, or found none to cancel.
     MoveCancelled(MoveStatus),
-    /// It asked to restore this state, which was the present one. Any other restore is a write to the database.
+    /// The request was a restore to the current state, so nothing changed. Any other restore is a write to the database.
     AlreadyRestored(Bookmark),
 }

@@ -1,4 +1,4 @@
-//! What the leader lists from its history: the transactions of a database, and the deleted databases.
+//! Listings from the leader's history: a database's transactions, and the deleted databases.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,17 +20,17 @@ pub struct HistoryQuery {
 /// One committed transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryEntry {
-    /// When it was committed: ISO 8601 with milliseconds and `Z`.
+    /// The commit time, in ISO 8601 with milliseconds and `Z`.
     pub time: String,
-    /// The state after it.
+    /// The state after the transaction.
     pub bookmark: Bookmark,
-    /// The state before it.
+    /// The state before the transaction.
     pub previous_bookmark: Bookmark,
-    /// The number of pages that it wrote.
+    /// The number of pages written.
     pub pages: u32,
     /// Whether the database was deleted and undeleted since. Short bookmarks do not name such states.
     pub before_undelete: bool,
-    /// What it did to the schema, tables first.
+    /// The transaction's schema changes, tables first.
     pub schema: Vec<SchemaEdit>,
 }
 
@@ -42,7 +42,7 @@ pub struct SchemaEdit {
     pub kind: String,
     /// The name of the object.
     pub name: String,
-    /// What happened to it.
+    /// Whether the object was created, altered or dropped.
     pub change: SchemaEditKind,
 }
 
@@ -50,26 +50,26 @@ pub struct SchemaEdit {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SchemaEditKind {
-    /// It existed only before the transaction.
+    /// The object existed only before the transaction.
     Dropped,
-    /// Its definition changed.
+    /// The object's definition changed.
     Altered,
-    /// It existed only after the transaction.
+    /// The object existed only after the transaction.
     Created,
 }
 
 /// A deleted database whose last state is still kept.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct DeletedDatabase {
-    /// The UUID that it had.
+    /// The deleted database's UUID.
     pub uuid: DatabaseId,
-    /// The name that it had.
+    /// The deleted database's name.
     pub name: String,
-    /// When it was created: ISO 8601 with milliseconds and `Z`.
+    /// The creation time, in ISO 8601 with milliseconds and `Z`.
     pub created_at: String,
-    /// When it was deleted. If an earlier version deleted it, this is the time of its last write.
+    /// The deletion time. For a database deleted by an earlier release, the time of its last write.
     pub deleted_at: String,
-    /// Whether it was undeleted already.
+    /// Whether the database has been undeleted already.
     #[serde(skip)]
     pub is_undeleted: bool,
 }

@@ -61,32 +61,32 @@ pub enum Operation {
     /// Creates a database of this name from a past state of another, or else from the newest that was acknowledged. Returns
     /// its `DatabaseInfo`.
     Branch(DatabaseId, Option<Moment>, String),
-    /// Lists the next databases that match, by name and after this name, each as a `MatchedDatabase`. Only the home does this.
+    /// Lists a page of matching databases after the given name, in name order, as `MatchedDatabase`s. Home cell only.
     Match(NamePattern, String),
     /// Revokes a signed token.
     Revoke(RevokedToken),
-    /// Reports on the erasure of a database, by name or UUID, and changes nothing. Only the home does this. Returns the `Erasure`.
+    /// Reports on the erasure of a database, by name or UUID, and changes nothing. Home cell only. Returns the `Erasure`.
     FindErasure(String),
-    /// Deletes a database, and has every cell remove all its past. Only the home does this. Returns the `Erasure`.
+    /// Deletes a database, and makes every cell remove its history. Home cell only. Returns the `Erasure`.
     Erase(DatabaseId, Option<Branches>),
-    /// Has any node remove what it still has of erased databases. Returns the `Remains`.
+    /// Removes a node's leftover data of erased databases. Runs on any node. Returns the `Remains`.
     RemoveRemains(Erasure),
-    /// Lists the replicas that have ever connected, each as a `KnownReplica`. Only the home does this.
+    /// Lists the replicas that have ever connected, each as a `KnownReplica`. Home cell only.
     ListReplicas,
-    /// Takes the replica with this id, of 16 hexadecimal digits, off that list. Only the home does this. Returns the rest of the list.
+    /// Removes the replica with this id (16 hex digits) from the known replicas, and returns the rest. Home cell only.
     ForgetReplica(String),
 }
 
-/// Says who may ask for an operation, and what the audit trail records of it.
+/// The authorization and audit rule of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rule<'o> {
     /// The caller needs this right on the target.
     pub right: Right,
     /// What the operation works on.
     pub target: Target<'o>,
-    /// What it gives out of a database's content.
+    /// Which of a database's content the operation exposes.
     pub gives: Gives,
-    /// The action in its audit event. `None`: it is not audited.
+    /// The action name in the audit event. `None`: the operation is not audited.
     pub event: Option<&'static str>,
 }
 
@@ -97,35 +97,35 @@ pub enum Target<'o> {
     Database(DatabaseId),
     /// The name of a new database.
     Name(&'o str),
-    /// A database whose content goes to a new one of this name. The caller must also be allowed to create that.
+    /// A database to copy, and the name of the new one. The caller must also be allowed to create the new one.
     Copy(DatabaseId, &'o str),
-    /// The name of a new database. The caller must also be allowed to read the template. On first use, it is enough that its token
-    /// has this template, and may read a database of that name.
+    /// A new database to create from a template. The caller must also be allowed to read the template. For creation on first use, it
+    /// is enough that the token names this template, and may read a database of the new name.
     Template(&'o FromTemplate),
-    /// A deleted database that comes back under this name. Rights follow names, so unless that is its former name, the caller
-    /// needs the rights of a branch too.
+    /// A database to undelete under this name. Rights are granted by name, so unless that is its former name, the caller also needs
+    /// the rights for creating a branch.
     Renamed(DatabaseId, &'o str),
     /// All databases that can match. The caller needs the right on each such name, whether a database has it or not.
     Pattern(&'o NamePattern),
-    /// Something of this name that concerns all databases. The caller needs the right on all of them.
+    /// A named cluster-wide object, such as a token or a replica. The caller needs the right on all databases.
     Cluster(&'o str),
     /// A database with its former UUIDs and its branches. Their names may have had other owners, so the caller needs the right on
     /// all databases.
     Lineage(DatabaseId),
 }
 
-/// What an operation gives out of a database's content, past the checks of SQL. A text names the operation in a refusal.
+/// The database content that an operation exposes, bypassing SQL's checks. The string names the operation in errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Gives {
     /// Neither rows nor pages.
     Nothing,
     /// The present rows.
     Rows,
-    /// No rows, but it tells of earlier states.
+    /// Metadata about earlier states, but no rows.
     Past(&'static str),
     /// The rows of an earlier state, or their number.
     PastRows(&'static str),
-    /// Pages. They keep the bytes of deleted rows.
+    /// Raw pages, which may still contain the bytes of deleted rows.
     Pages(&'static str),
 }
 
@@ -149,12 +149,12 @@ impl Operation {
             Self::Verify(id) => (Administer, Database(*id), Nothing, None),
             Self::Replicas(id) => (Read, Database(*id), Nothing, None),
             Self::SuggestIndexes(id, _) => (Read, Database(*id), Nothing, None),
-            // SQLite finds out whether the file needs more.
+            // Any further rights that the file needs are checked as SQLite runs it.
             Self::Import(id, _) => (Write, Database(*id), Nothing, Some("import")),
             Self::Export(id, ..) => (Read, Database(*id), Rows, Some("export")),
             Self::ExportPast(id, ..) => (Read, Database(*id), PastRows("reading a past state"), Some("export")),
             Self::Pull(id, wanted, _) => {
-                // The pulls that follow the whole file come every few seconds.
+                // Audit only the download of the whole file: incremental pulls come every few seconds.
                 let event = matches!(wanted, Wanted::File { .. }).then_some("export");
                 (Read, Database(*id), Pages("an embedded replica"), event)
             }
@@ -197,17 +197,17 @@ impl Target<'_> {
 /// A request to create a database.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateDatabase {
-    /// Its name.
+    /// The new database's name.
     pub name: String,
     /// Where the client would like the primary. It is only recorded.
     pub primary_location_hint: Option<String>,
     /// The jurisdiction that the data must stay in.
     pub jurisdiction: Option<String>,
-    /// Whether replicas hold it.
+    /// Whether replicas hold the database.
     pub replicated: bool,
-    /// The bytes that its file may grow to, in place of the cell's default.
+    /// The maximum file size in bytes. It overrides the cell's default.
     pub size_limit: Option<u64>,
-    /// What a branch or an undeleted database takes over from its source.
+    /// The attributes that a branch or an undeleted database inherits.
     pub attributes: Attributes,
 }
 
@@ -218,14 +218,14 @@ pub struct SizeLimit(pub Option<u64>);
 /// A request to change a database's entry in the catalogue. A field that is `None` is left unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EditDatabase {
-    /// Whether replicas hold it.
+    /// Whether replicas hold the database.
     pub replicated: Option<bool>,
-    /// How large its file may grow.
+    /// The maximum file size.
     pub size_limit: Option<SizeLimit>,
-    /// What tokens without the right `administer` may do with it.
+    /// What tokens without the right `administer` may do with the database.
     pub access: Option<DatabaseAccess>,
-    /// The access stays as it is if it is this.
+    /// Ignore `access` if the current access level equals this.
     pub unless_access: Option<DatabaseAccess>,
-    /// Whether to end the tokens that name its present generation.
+    /// Whether to invalidate the tokens of the database's current token generation.
     pub rotates_tokens: bool,
 }

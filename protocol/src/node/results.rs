@@ -22,9 +22,9 @@ pub enum Performed {
     Bookmark(Bookmark),
     /// The description of a database.
     Database(DatabaseInfo),
-    /// What is left of a deleted database.
+    /// The result of a deletion.
     Deleted(Deleted),
-    /// What is on record about an erasure.
+    /// The status of an erasure.
     Erasure(Erasure),
     /// An export.
     Exported(Exported),
@@ -36,19 +36,19 @@ pub enum Performed {
     KnownReplicas(Vec<KnownReplica>),
     /// Databases that match a pattern.
     Matched(Vec<MatchedDatabase>),
-    /// How far a move has got.
+    /// The progress of a move.
     Move(MoveStatus),
     /// What a restore would change.
     Preview(Preview),
-    /// What an embedded replica has pulled.
+    /// The result of an embedded replica's pull.
     Pulled(Pulled),
-    /// What a node still has of erased databases.
+    /// The data of erased databases that a node has not removed yet.
     Remains(Remains),
     /// The replicas of a database.
     Replicas(DatabaseReplicas),
-    /// What a restore did.
+    /// The result of a restore.
     Restored(Restored),
-    /// What a verification found.
+    /// The result of verifying a checksum.
     Verification(Verification),
 }
 
@@ -72,7 +72,7 @@ pub struct Deleted {
 pub struct Restored {
     /// The past state that was asked for.
     pub past: Bookmark,
-    /// The state that holds it now.
+    /// The new state, which has the content of `past`.
     pub bookmark: Bookmark,
     /// The state just before the restore. Restoring it undoes the restore.
     pub previous: Bookmark,
@@ -83,27 +83,27 @@ pub struct Restored {
 pub struct Preview {
     /// The past state that was asked for.
     pub past: Bookmark,
-    /// The present state that it was compared with.
+    /// The current state that `past` was compared with.
     pub present: Bookmark,
     /// The objects that differ, ordered by type and name.
     pub differences: Vec<Difference>,
 }
 
-/// Something in a database that a restore would change.
+/// A table, index, view or trigger that a restore would change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Difference {
     /// `table`, `index`, `view` or `trigger`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// What is different about its definition.
+    /// How the object's definition differs.
     pub schema: SchemaChange,
     /// Rows that are in the present table alone: a restore deletes them.
     pub rows_only_now: u64,
     /// Rows that were in the past table alone: a restore brings them back.
     pub rows_only_then: u64,
-    /// Rows that are in both, with other values.
+    /// Rows that exist in both states, with different values.
     pub rows_changed: u64,
 }
 

@@ -12,7 +12,7 @@ use crate::position::{Position, StateChecksum};
 pub enum Role {
     /// A voter of the cell. One of them leads.
     Primary,
-    /// A follower of the stream in another region.
+    /// A non-voting node with read-only copies, which follows the leader's stream.
     Replica,
 }
 
@@ -21,30 +21,30 @@ pub enum Role {
 pub struct DatabaseStatus {
     /// The database.
     pub uuid: DatabaseId,
-    /// Its name; empty for the catalogue.
+    /// The database's name. Empty for the catalogue.
     pub name: String,
     /// The state readers see.
     pub position: Position,
-    /// Why it does not answer, if it does not.
+    /// Why the local copy cannot serve requests, if it is damaged.
     pub damaged: Option<String>,
 }
 
 /// The status that a node reports.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Its identifier.
+    /// The node's id.
     pub node: NodeId,
-    /// Its role.
+    /// The node's role.
     pub role: Role,
-    /// Its region.
+    /// The node's region.
     pub region: Region,
-    /// Whether it can take writes itself now.
+    /// Whether the node is the leader and can accept writes now.
     pub leading: bool,
-    /// Newest term it has seen.
+    /// The newest term that the node has seen.
     pub term: Term,
     /// Base URL of the primary, if known.
     pub primary_url: Option<String>,
-    /// Its databases.
+    /// The node's databases.
     pub databases: Vec<DatabaseStatus>,
     /// On a primary: the replicas connected to it.
     pub replicas: Vec<ReplicaStatus>,
@@ -56,24 +56,24 @@ pub struct NodeStatus {
 /// A node that leads, and that a replica refuses to follow or to forward to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RefusedSource {
-    /// Its base URL.
+    /// The refused leader's base URL.
     pub url: String,
-    /// Why the replica refuses it, and what the operator can do.
+    /// Why the replica refuses this leader, and what the operator can do.
     pub reason: String,
 }
 
 /// A replica as its primary sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaStatus {
-    /// Its identifier.
+    /// The replica's id.
     pub node: NodeId,
-    /// Its region.
+    /// The replica's region.
     pub region: Region,
-    /// Databases it follows.
+    /// The number of databases that the replica follows.
     pub databases: u64,
-    /// Transactions committed and not yet confirmed applied there, over all databases.
+    /// The committed transactions that the replica has not confirmed as applied, over all databases.
     pub behind: u64,
-    /// Age of the oldest of them in milliseconds, by the primary's clock alone; zero when none.
+    /// The age of the oldest unconfirmed transaction in milliseconds, by the leader's clock. Zero if there is none.
     pub confirm_lag_ms: u64,
     /// The base URL that the replica advertises.
     #[serde(default)]
@@ -89,19 +89,19 @@ pub struct ReplicaStatus {
 pub struct DatabaseReplicas {
     /// The database.
     pub uuid: DatabaseId,
-    /// Its position on the leader.
+    /// The database's position on the leader.
     pub position: Position,
-    /// The replicas that follow it and are connected, by region and identifier.
+    /// The connected replicas that follow the database, ordered by region and id.
     pub replicas: Vec<DatabaseReplica>,
 }
 
 /// One database on one replica.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DatabaseReplica {
-    /// The replica, as text: programs that read every number as a float would round it.
+    /// The replica's id. Serialized as text, because programs that parse every number as a float would round it.
     #[serde(with = "crate::cluster::as_text")]
     pub node: NodeId,
-    /// Its region.
+    /// The replica's region.
     pub region: Region,
     /// The base URL that the replica advertises.
     pub url: Option<String>,
@@ -109,20 +109,19 @@ pub struct DatabaseReplica {
     pub applied: Option<Position>,
     /// An upper bound on the committed transactions that the replica has not applied.
     pub behind: u64,
-    /// Age of the oldest that was sent and is not confirmed, in milliseconds, by the leader's clock alone; zero
-    /// when none.
+    /// The age of the oldest sent but unconfirmed transaction in milliseconds, by the leader's clock. Zero if there is none.
     pub lag_ms: u64,
 }
 
-/// The content of a database, recomputed from its pages.
+/// The result of recomputing a database's checksum from its pages.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Verification {
     /// The state that was read.
     pub position: Position,
-    /// The checksum its pages give.
+    /// The checksum computed from the pages.
     pub computed: StateChecksum,
     /// Pages read.
     pub pages: u64,
-    /// Whether both agree.
+    /// Whether `computed` equals the checksum in `position`.
     pub intact: bool,
 }

@@ -1,7 +1,7 @@
-//! What a node does for its gateway, in five parts. Every [`DatabaseId`] here is the UUID that clients know.
+//! The five traits through which the gateway uses its node. Every [`DatabaseId`] here is the UUID that clients know.
 //!
-//! The gateway's handlers may use [`Names`] and [`Health`] freely. They reach the other parts only through the caller of
-//! their request, which checks its rights (`crates/gateway/src/access/`).
+//! The gateway's handlers may use [`Names`] and [`Health`] freely. They reach the other traits only through the request's `Caller`,
+//! which checks its rights (`crates/gateway/src/access/`).
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub trait Sql: Send + Sync {
     /// Runs statements, or says that the leader must run them.
     async fn execute(&self, request: Execute) -> Result<Executed, Failure>;
 
-    /// Takes one step of an interactive transaction. Only the leader has them.
+    /// Runs one step of an interactive transaction. Only the leader can.
     async fn step(&self, step: Step) -> Result<StepResult, Failure> {
         let _ = step;
         Ok(StepResult::Forward(Why::NotLeading))
@@ -42,14 +42,14 @@ pub trait Sql: Send + Sync {
     }
 }
 
-/// Does the work that is not a client's statements.
+/// Performs operations other than SQL statements, such as creating or exporting a database.
 #[async_trait]
 pub trait Admin: Send + Sync {
     /// Performs an operation. A voter that does not lead waits for a running election, which it may win.
     async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure>;
 }
 
-/// Reports what a node knows. The gateway leaves out what the caller may not see.
+/// Lists a node's databases and status. The gateway filters out what the caller may not see.
 #[async_trait]
 pub trait Lists: Send + Sync {
     /// Finds a database by UUID or name. Returns `None` if this node knows of none.
@@ -66,7 +66,7 @@ pub trait Lists: Send + Sync {
     /// Returns the status of this node. It visits every database.
     async fn status(&self) -> NodeStatus;
 
-    /// Returns the number of transactions that these databases have had. Voters and replicas keep a running total.
+    /// Returns the total transaction count of the selected databases. Voters and replicas keep a running total.
     async fn commits(&self, counted: Counted<'_>) -> u64 {
         let databases = self.status().await.databases.into_iter();
         let databases = databases.filter(|database| match counted {
@@ -107,7 +107,7 @@ pub trait Lists: Send + Sync {
     }
 }
 
-/// Looks up databases and tokens. The results choose a request's way, and must not reach a client unchecked.
+/// Looks up databases and tokens. The results are for routing, and must not reach a client without a rights check.
 #[async_trait]
 pub trait Names: Send + Sync {
     /// Looks up the identifier of a database by UUID or name, in memory.
@@ -124,7 +124,7 @@ pub trait Names: Send + Sync {
         None
     }
 
-    /// Looks up in memory what limits the tokens of a database.
+    /// Looks up a database's token restrictions, in memory.
     fn restrictions(&self, database: DatabaseId) -> Restrictions {
         let _ = database;
         Restrictions::default()
@@ -159,7 +159,7 @@ pub trait Names: Send + Sync {
     }
 }
 
-/// Says whether a node can serve, and whom it follows.
+/// Reports whether a node can serve, and which node it follows.
 #[async_trait]
 pub trait Health: Send + Sync {
     /// Returns the node's status with an empty list of databases.
@@ -188,7 +188,7 @@ pub trait Health: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the nodes that a replica refuses. There are none while it follows a source.
+    /// Returns the leaders that this replica refuses to follow. Empty while it follows one.
     fn refused(&self) -> Vec<RefusedSource> {
         Vec::new()
     }

@@ -1,14 +1,14 @@
 //! Statement results and descriptions as libSQL's remote protocol (Hrana) has them.
 //!
-//! Traps, each of which breaks some client: an integer and a rowid are strings, and blobs have no padding. An infinity
-//! is written as a number too large for a double, which most readers of JSON take for what it is.
+//! Traps, each of which breaks some client: an integer and a rowid are strings, and blobs have no padding. An infinity is written as
+//! a number too large for a double, which most readers of JSON parse as infinity.
 
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::{Description, StatementStatistics, json};
 use crate::value::ValueRef;
 
-/// Bytes of names and types, which may be as long as SQL.
+/// Returns the total length of the column names and types, which may be as long as the SQL.
 pub(super) fn bytes(names: &[&str], types: &[Option<&str>]) -> usize {
     let names = names.iter().map(|name| name.len());
     let types = types.iter().flatten().map(|name| name.len());
@@ -80,7 +80,7 @@ pub(super) fn value(out: &mut Vec<u8>, value: ValueRef<'_>) {
     out.push(b'}');
 }
 
-/// Writes what follows the rows of a statement.
+/// Writes the statistics fields that follow a statement's rows.
 pub(super) fn statistics(out: &mut Vec<u8>, statistics: &StatementStatistics) {
     out.extend_from_slice(br#","affected_row_count":"#);
     json::integer(out, statistics.affected);

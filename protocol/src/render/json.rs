@@ -9,7 +9,7 @@ use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 use super::ValueForm;
 use crate::ValueRef;
 
-/// A value in one of the two forms.
+/// Writes a SQL value as JSON in the given `form`.
 #[inline]
 pub fn value(out: &mut Vec<u8>, value: ValueRef<'_>, form: ValueForm) {
     match (value, form) {
@@ -38,7 +38,7 @@ pub fn text_bytes(text: &[u8]) -> usize {
     text.utf8_chunks().map(of_chunk).sum()
 }
 
-/// Returns the bytes that [`byte_array`] writes, but for one bracket.
+/// Returns the length of what [`byte_array`] writes, minus one bracket.
 pub(super) fn byte_array_bytes(bytes: &[u8]) -> usize {
     let with_comma = |byte: &u8| 2 + usize::from(*byte >= 10) + usize::from(*byte >= 100);
     bytes.iter().map(with_comma).sum()
@@ -49,7 +49,7 @@ pub fn string(out: &mut Vec<u8>, text: &str) {
     serde_json::to_writer(out, text).expect("a Vec takes every write and a str is valid JSON text");
 }
 
-/// A string from bytes that ought to be UTF-8; what is not becomes U+FFFD.
+/// Writes bytes as a JSON string. Invalid UTF-8 becomes U+FFFD.
 pub(super) fn text(out: &mut Vec<u8>, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(valid) => string(out, valid),
@@ -61,7 +61,7 @@ pub(super) fn boolean(out: &mut Vec<u8>, value: bool) {
     out.extend_from_slice(if value { b"true" } else { b"false" });
 }
 
-/// All digits of an integer.
+/// Writes an integer with full precision.
 pub fn integer(out: &mut Vec<u8>, value: impl itoa::Integer) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
@@ -95,7 +95,7 @@ pub(super) fn real_exact(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// `[1,255]`.
+/// Writes a blob as an array such as `[1,255]`.
 pub(super) fn byte_array(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'[');
     for (index, &byte) in bytes.iter().enumerate() {
@@ -113,14 +113,14 @@ pub(super) fn byte_array(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b']');
 }
 
-/// `{"base64":"AQ=="}`.
+/// Writes a blob as an object such as `{"base64":"AQ=="}`.
 pub(super) fn base64_object(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(br#"{"base64":""#);
     base64(out, &STANDARD, bytes);
     out.extend_from_slice(br#""}"#);
 }
 
-/// `"AQ=="`.
+/// Writes a blob as a base64 string such as `"AQ=="`.
 pub fn base64_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     base64(out, &STANDARD, bytes);
@@ -137,7 +137,7 @@ pub(super) fn base64(out: &mut Vec<u8>, engine: &GeneralPurpose, bytes: &[u8]) {
 /// Milliseconds with four decimals at most, as D1 has them.
 #[expect(clippy::cast_possible_truncation, reason = "below 10^15, and digits")]
 pub(super) fn milliseconds(out: &mut Vec<u8>, duration: Duration) {
-    /// Up to here a double has all digits, so that these are what JavaScript prints.
+    /// A double keeps all digits up to this value, so integer formatting matches JavaScript's output.
     const EXACT_MAX: u128 = 999_999_999_999_999;
     let tenths_of_us = duration.as_nanos() / 100;
     if tenths_of_us > EXACT_MAX {
@@ -173,7 +173,7 @@ mod tests {
             prop_assert_eq!(as_array.len(), byte_array_bytes(&bytes) + 1);
         }
 
-        /// Written without a float, and yet as JavaScript would write that.
+        /// The integer-only formatting must match how JavaScript prints the double.
         #[test]
         fn milliseconds_are_written_as_javascript_writes_the_double(
             ns in prop_oneof![0..100_000_u64, 0..10_000_000_000_000_u64, any::<u64>()]

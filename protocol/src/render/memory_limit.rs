@@ -12,7 +12,7 @@ use super::AnswerLimit;
 /// Bytes that an answer may have without being counted.
 const FREE: usize = 16 << 10;
 
-/// Reserves so many bytes of a node's memory for answers, until the result is dropped.
+/// A callback that reserves the given bytes of the node's response memory, until its result is dropped.
 pub type AnswerMemory<'a> = dyn Fn(usize) -> Result<Box<dyn Any + Send + Sync>, AnswerLimit> + 'a;
 
 /// One answer's share of the budget. Dropping it frees the share.

@@ -1,14 +1,14 @@
-//! What each element of an answer says besides its rows.
+//! Writes the `meta` of each statement's result.
 
 use super::{ServedBy, StatementStatistics, json};
 
-/// Double-quoted strings that one `meta` names.
+/// The most double-quoted strings that one `meta` lists.
 const STRINGS_MAX: usize = 10;
 
 /// Writes `"success"` and `"meta"`.
 #[derive(Debug)]
 pub(super) struct Meta {
-    /// From the end of `results` to the first figure: the same for every statement.
+    /// The pre-rendered JSON from the end of `results` up to the first number. It is the same for every statement.
     head: Vec<u8>,
     /// The double-quoted words that SQLite took for strings.
     strings: Vec<String>,
@@ -37,7 +37,7 @@ impl Meta {
         self.strings.clear();
     }
 
-    /// To stand between the value of `results` and the end of its object.
+    /// Writes the fields that follow the value of `results` in a statement's object.
     pub(super) fn write(&self, out: &mut Vec<u8>, statistics: &StatementStatistics) {
         let StatementStatistics {
             duration,

@@ -14,7 +14,7 @@ pub struct ScriptRenderer {
     meta: Meta,
     sum: Option<StatementStatistics>,
     tally: Tally,
-    /// A complete array between statements.
+    /// The output buffer. Between statements it is a complete JSON array.
     out: Vec<u8>,
     connection: Option<Box<ConnectionState>>,
 }

@@ -40,7 +40,7 @@ fn bounded(shape: RowShape, form: ValueForm, bounds: AnswerBounds) -> Renderer {
     Renderer::new(shape, form, bounds, &served_by)
 }
 
-/// One whole statement; stops at the first bound.
+/// Renders one whole statement. Stops at the first limit that is exceeded.
 fn run(sink: &mut Renderer, columns: &[&str], rows: &[&[ValueRef<'_>]]) -> Result<(), AnswerLimit> {
     sink.begin_statement();
     if !columns.is_empty() {
@@ -271,7 +271,7 @@ fn meta_is_read_back_by_clients() {
         changes,
         ..
     } = &read[0].meta;
-    // D1's form rounded it to a double beyond any rowid.
+    // D1's form rounded `last_row_id` to a double beyond any rowid.
     assert_eq!((*last_row_id, *changes), (i64::MAX, 2));
     assert_eq!((*duration, timings.sql_duration_ms), (2.0, 2.0));
 }
@@ -303,7 +303,7 @@ fn reset_forgets_everything() {
     run(&mut sink, &["b"], &[one, one]).unwrap();
     let read: Json = serde_json::from_slice(&sink.finish().results).unwrap();
     assert_eq!(read[0]["results"], json!([{"b": 1}, {"b": 1}]));
-    // In the middle of a row, after too large a cell.
+    // Reset in the middle of a row, after an oversized cell.
     let mut sink = bounded(RowShape::Arrays, ValueForm::D1, bounds);
     sink.begin_statement();
     sink.columns(&["a"]).unwrap();

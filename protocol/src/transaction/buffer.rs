@@ -16,13 +16,13 @@ pub trait Backing: Debug + Send + Sync {
     /// Returns the bytes for writing, unless only [`Self::overwrite`] can change them.
     fn bytes_mut(&mut self) -> Option<&mut [u8]>;
 
-    /// Replaces bytes that it has. After a failure these are undefined.
+    /// Overwrites existing bytes at `offset`. After a failure, that range is undefined.
     fn overwrite(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()>;
 
     /// Appends all of `bytes`, or nothing if there is no room.
     fn extend(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Forgets all but the first `length`.
+    /// Shortens the buffer to `length` bytes.
     fn truncate(&mut self, length: usize);
 
     /// Creates an empty buffer of the same kind.
@@ -53,7 +53,7 @@ impl Buffer {
         }
     }
 
-    /// Never fails in memory.
+    /// Overwrites existing bytes at `offset`. Never fails for an in-memory buffer.
     pub(super) fn overwrite(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Memory(buffer) => buffer[offset..][..bytes.len()].copy_from_slice(bytes),
@@ -79,7 +79,7 @@ impl Buffer {
         Ok(())
     }
 
-    /// Never fails in memory.
+    /// Appends bytes. Never fails for an in-memory buffer.
     pub(super) fn extend(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Memory(buffer) => buffer.put_slice(bytes),

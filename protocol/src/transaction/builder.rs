@@ -50,12 +50,12 @@ impl TransactionBuilder {
         self.buffer.is_memory()
     }
 
-    /// Adds a page image, in memory. Panics if the record is kept elsewhere and there is no room.
+    /// Adds a page image. Meant for in-memory records: it panics if a backing file cannot grow.
     pub fn push(&mut self, page: PageNo, image: &[u8; PAGE_SIZE]) {
         self.try_push(page, image).expect("memory has room");
     }
 
-    /// Adds a page image, unless the record is kept elsewhere and there is no room.
+    /// Adds a page image. Fails if the record's backing file cannot grow.
     pub fn try_push(&mut self, page: PageNo, image: &[u8; PAGE_SIZE]) -> io::Result<()> {
         self.buffer.add(page, image)
     }
@@ -86,7 +86,7 @@ impl TransactionBuilder {
         self.buffer.overwrite(start, image)
     }
 
-    /// Forgets the images for whose number `keep` is false. The others keep their order. A failure changes nothing.
+    /// Removes the images for whose index `keep` is false. The others keep their order. A failure changes nothing.
     pub fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) -> io::Result<()> {
         let at = |index: usize| HEADER_BYTES + index * ENTRY_BYTES;
         let wanted = (0..self.image_count()).filter(|index| keep(*index));
@@ -102,13 +102,13 @@ impl TransactionBuilder {
         Ok(())
     }
 
-    /// Forgets all images but the first `count`.
+    /// Removes all images but the first `count`.
     pub fn truncate(&mut self, count: usize) {
         self.buffer.truncate(HEADER_BYTES + count * ENTRY_BYTES);
     }
 
-    /// Keeps of each page its last image, by ascending page number, dropping pages beyond
-    /// `pages_after`. Call before hashing pages or finishing. In memory it takes no more of it, and never fails.
+    /// Keeps only the last image of each page, sorts by page number, and drops pages beyond `pages_after`. Call it before hashing
+    /// pages or finishing. An in-memory record is compacted in place, which never fails.
     pub fn compact(&mut self, pages_after: u32) -> io::Result<()> {
         let count = self.image_count();
         let ascending = (1..count).all(|i| self.image(i - 1).0 < self.image(i).0);
@@ -126,7 +126,7 @@ impl TransactionBuilder {
         self.keep_only(last)
     }
 
-    /// Keeps the images with these numbers, in this order. A failure changes nothing.
+    /// Keeps the images with these indexes, in this order. A failure changes nothing.
     fn keep_only(&mut self, wanted: impl Iterator<Item = usize>) -> io::Result<()> {
         let backing = match &mut self.buffer {
             Buffer::Elsewhere(backing) => backing.another()?,
@@ -195,10 +195,10 @@ impl TransactionBuilder {
     }
 }
 
-/// Moves the entries with these numbers to the front, in this order, and returns their count. It works in place, because a node
+/// Moves the entries with these indexes to the front, in this order, and returns their count. It works in place, because a node
 /// reserves the memory of a record once.
 fn rearrange(entries: &mut [[u8; ENTRY_BYTES]], wanted: impl Iterator<Item = usize>) -> usize {
-    // Where each image is now, and which image each place has.
+    // `places` maps an original index to its current slot, and `images` is the inverse.
     let mut places = Vec::from_iter(0..entries.len());
     let mut images = places.clone();
     let mut count = 0;
@@ -218,7 +218,7 @@ mod tests {
 
     use super::*;
 
-    /// At stake: a second copy of a large transaction, for which no memory is reserved.
+    /// Compaction must not copy a large transaction, because no memory is reserved for a second copy.
     #[test]
     fn compacting_in_memory_keeps_the_last_image_of_each_page_in_the_same_buffer() {
         for step in 1..40 {

@@ -1,7 +1,7 @@
 //! Bytes that were written once must be read, and written again, for ever.
 //!
-//! To add a file for a new format, run once with `TIDEMARK_WRITE_TESTDATA=1`. An existing file is never
-//! rewritten: whoever changes a format adds a version and keeps the old files.
+//! To add a file for a new format, run once with `TIDEMARK_WRITE_TESTDATA=1`. An existing file is never rewritten: to change a
+//! format, add a version and keep the old files.
 
 use tidemark_protocol::{Bookmark, Transaction};
 

@@ -1,5 +1,4 @@
-//! The formats that leave a process, held to what was written down before: bytes in `testdata/` that
-//! every later build must still read and write, and damage that every build must recognise.
+//! Tests of the stored and sent formats. Every build must read and write the golden files in `testdata/`, and detect corruption.
 
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation)]
 

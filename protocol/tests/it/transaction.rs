@@ -72,7 +72,7 @@ fn each_kind_of_bad_record_has_its_own_error() {
         }
     );
     let (base, next) = (header().base, header().next);
-    // `next` becomes `base`: not later.
+    // Set `next` to `base`, so that the position does not advance.
     let same = [&2_u32.to_le_bytes()[..], &base.seq.0.to_le_bytes()].concat();
     let error = refused(edited(52, &same));
     assert!(
@@ -99,7 +99,7 @@ fn each_kind_of_bad_record_has_its_own_error() {
     ));
 }
 
-/// Bytes that are not in memory as far as a record knows, with room for so many.
+/// A stand-in for a record's file backing, with a capacity of `room` bytes.
 #[derive(Debug, Default)]
 struct Elsewhere {
     bytes: Vec<u8>,

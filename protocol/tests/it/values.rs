@@ -38,7 +38,7 @@ pub(crate) fn bookmark() -> Bookmark {
     Bookmark::issue_local(&key(), database(), position())
 }
 
-/// A page whose bytes can be told from another's.
+/// A page whose content depends on `seed`.
 pub(crate) fn page(seed: u32) -> [u8; PAGE_SIZE] {
     let mut page = [0; PAGE_SIZE];
     for (at, byte) in page.iter_mut().enumerate() {
@@ -122,14 +122,14 @@ pub(crate) fn any_transaction() -> impl Strategy<Value = Transaction> {
         )
 }
 
-/// Calls `check` with every proper beginning of `bytes`.
+/// Calls `check` with every proper prefix of `bytes`.
 pub(crate) fn truncations(bytes: &Bytes, mut check: impl FnMut(usize, Bytes)) {
     for length in 0..bytes.len() {
         check(length, bytes.slice(..length));
     }
 }
 
-/// Calls `check` with `bytes` and one bit turned, at `step` bits' distance.
+/// Calls `check` with copies of `bytes` that each have one bit flipped, for every `step`-th bit.
 pub(crate) fn bit_flips(bytes: &Bytes, step: usize, mut check: impl FnMut(usize, Bytes)) {
     let mut damaged = bytes.to_vec();
     for bit in (0..bytes.len() * 8).step_by(step) {

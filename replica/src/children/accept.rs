@@ -26,14 +26,14 @@ use crate::config::{CONNECT_WAIT, SUCCESSOR_WAIT};
 use crate::outbox::Outbox;
 use crate::state::ReplicaState;
 
-/// How long a child's request waits for this node to hear from the leader. Children thus stay through an election.
+/// How long a child's request waits for this node to reach the leader, so that children stay through an election.
 const LEADER_WAIT: Duration = SUCCESSOR_WAIT;
 const _: () = assert!(LEADER_WAIT.as_millis() < CONNECT_WAIT.as_millis());
 
 type Refusal = (StatusCode, String);
 
 impl Replica {
-    /// Returns the route for children. It opens all data to anybody who has a secret, and to everybody if this node has none.
+    /// Returns the route for children. It exposes all data to any caller with a secret, or to all callers if this node has none.
     pub fn routes(&self) -> Router {
         Router::new()
             .route(STREAM_PATH, get(stream))
@@ -89,7 +89,7 @@ async fn accept(
     }
     let feed = children.feed(&stream);
     let Ok(outbox) = timeout(LEADER_WAIT, catch_up(state, &stream, &feed)).await else {
-        // A distant leader may take longer, and is then there for the child's next try.
+        // Keep the stream connecting: a distant leader may take longer, and is then ready for the child's retry.
         linger(state, stream);
         return Err(no_leader());
     };

@@ -26,9 +26,9 @@ use crate::outbox::Outbox;
 use crate::sabotage;
 use crate::state::ReplicaState;
 
-/// The time for the leader's answer to a probe. A late answer still proves something, and shows the child that the stream moves.
+/// The timeout for the leader's reply to a probe. Even a late reply bounds staleness, and shows the child progress.
 const CONFIRM_WAIT: Duration = Duration::from_secs(30);
-/// How long the feed and the copies of a child are kept after its stream has ended. Each election ends it.
+/// How long the feed and the copies that a child used are kept after its stream ends, as it does at every election.
 const LINGER: Duration = Duration::from_secs(15);
 
 #[derive(derive_more::Debug)]
@@ -67,12 +67,12 @@ impl ParentSource {
         }
     }
 
-    /// An answer to a probe may then be of another connection.
+    /// Whether the connection to the leader has ended. If so, a probe's reply may have come on another connection.
     fn has_ended(&self) -> bool {
         self.outbox.ending().is_cancelled()
     }
 
-    /// Returns the copy of a database that may lie in `region`, and keeps it for the child. Begins to fetch one that is not here.
+    /// Returns a database's copy if it is allowed in `region`, and keeps it for the child. Starts to fetch a missing copy.
     fn copy(&self, database: LocalId, region: &Region) -> Result<Arc<DatabaseCopy>, Withheld> {
         if database == LocalId::CATALOGUE {
             let copy = self.state.catalogue_copy.clone();
@@ -166,7 +166,7 @@ impl Source for ParentSource {
         Ok(())
     }
 
-    /// If the connection to the leader ends meanwhile, so does the child's stream, before it carries any page.
+    /// Reports the child to the leader. If that connection ends meanwhile, so does the child's stream, before any page is sent.
     async fn record_replica(&self, _: KnownReplica) {
         if self.outbox.takes_children {
             let children = &self.state.resources.children;
@@ -201,7 +201,7 @@ impl Drop for ParentSource {
     }
 }
 
-/// Holds something for a child that is likely to come back.
+/// Keeps `held` alive for `LINGER`, because the child is likely to reconnect.
 pub(super) fn linger(state: &ReplicaState, held: impl Send + 'static) {
     let stop = state.stop.clone();
     state.resources.runtime.spawn(async move {

@@ -4,10 +4,10 @@
 //!
 //! - When a connection comes up, it sends the copy's position to the source.
 //! - It verifies and applies transactions in batches, publishes and confirms the position, and checkpoints when that is due.
-//! - When the source asks for hashes and sends an image, [`Resync`] collects its pages, over as many connections as it takes. Few
-//!   pages are applied as one transaction. Otherwise a new file replaces the old one after the last read of that has ended.
-//! - If a transaction does not fit, or gives another checksum than it says, the applier asks for an image. Diverged content is never
-//!   read again. Content that is only old may still be read.
+//! - When the source asks for hashes and sends an image, [`Resync`] collects its pages, over as many connections as it takes. A small
+//!   image is applied as one transaction. Otherwise a new file replaces the old one after the last read of that has ended.
+//! - If a transaction does not follow the copy's position, or fails its checksum, the applier asks for an image. Diverged content is
+//!   never read again. Content that is only old may still be read.
 //! - It closes the files of an idle copy ([`Condition::Asleep`]), and opens them for the next read or transaction.
 //! - If the files fail, it closes them and opens them again after a pause.
 //!
@@ -35,21 +35,21 @@ use crate::copy_status::Condition;
 use crate::outbox::Outbox;
 use crate::resources::Resources;
 
-/// Frames after which the WAL is copied into the file as far as readers allow.
+/// The number of new WAL frames that triggers a passive checkpoint.
 const CHECKPOINT_FRAMES: u32 = 2000;
 /// Bytes of WAL after which the checkpoint waits for readers, so that the WAL can start over.
 const WAL_BYTES_MAX: u64 = 32 << 20;
-/// The frames between two tries to make the WAL start over.
+/// The number of new WAL frames between two attempts at a restart checkpoint.
 const RESTART_FRAMES: u32 = 1000;
-/// First pause after files failed, before they are tried again; doubles up to [`PAUSE_MAX`].
+/// The initial backoff after a storage failure. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// The longest pause after the files failed.
+/// The longest backoff after a storage failure.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Pause before the source is asked again for a database that it says it does not hold.
+/// The pause before subscribing again to a database that the source reported as dropped.
 const DROPPED_PAUSE: Duration = Duration::from_secs(1);
 /// The first pause before a parent is asked again. It doubles up to [`DROPPED_PAUSE`], or for a dropped database to [`PAUSE_MAX`].
 const PARENT_PAUSE_MIN: Duration = Duration::from_millis(20);
-/// After so many tries, which take half a minute, reads are forwarded. The parent's disk may have failed.
+/// After this many `NotYet` replies in a row (half a minute), reads are forwarded. The parent's disk may have failed.
 const WITHHELD_MAX: u8 = 35;
 
 /// The part of a copy that changes its files.
@@ -61,23 +61,23 @@ pub(crate) struct Applier {
     released: Option<Released>,
     outbox: Option<Arc<Outbox>>,
     phase: Phase,
-    /// The image that was broken off, until the files are closed.
+    /// An interrupted image transfer, kept for resuming until the files are closed.
     paused: Option<Box<Paused>>,
     /// Frames of the WAL when it was last checkpointed.
     frames_checkpointed: u32,
     /// The resynchronisations that failed in a row. After the first failure, no hashes are sent.
     resyncs_failed: u32,
-    /// The pauses after the files failed.
+    /// The backoff for retries after storage failures.
     backoff: Backoff,
-    /// How often in a row a parent has not sent the database.
+    /// The number of consecutive times that a parent replica has refused to send the database.
     withheld: u8,
-    /// Why the copy must not be read, while it must not.
+    /// Why the copy must not be read, if it is damaged.
     damaged: Option<Arc<str>>,
-    /// The copy's position while it sleeps.
+    /// The copy's position while it is closed as idle.
     asleep: Option<Position>,
     /// Whether the files failed and were not opened again yet.
     failed: bool,
-    /// Whether the source of this connection has sent something that the copy now holds.
+    /// Whether a transaction or an image from the current connection has been applied.
     continued: bool,
     /// Whether the copy was deleted or finally closed.
     ended: bool,
@@ -86,11 +86,11 @@ pub(crate) struct Applier {
 /// Which commands an applier takes from its inbox.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Intake {
-    /// It takes all, in order.
+    /// All commands, in order.
     All,
-    /// It takes only [`Command::Released`]. The others stay.
+    /// Only [`Command::Released`]. The others stay queued.
     Holding,
-    /// It takes only [`Command::Released`]. Transactions and pages are discarded, and the others stay.
+    /// Only [`Command::Released`]. Transactions and pages are discarded, and the others stay queued.
     Discarding,
 }
 
@@ -99,10 +99,10 @@ pub(crate) enum Intake {
 enum Phase {
     Idle,
     Following,
-    /// It expects the source to ask for hashes. Anything before that was sent before the source got the request for an image.
+    /// The applier has requested an image, and awaits `NeedHashes`. Earlier messages predate that request, and are ignored.
     Asked,
     Resync(Box<Resync>),
-    /// It waits until the reads of the closed files have ended.
+    /// The applier waits until the reads of the closed files have ended.
     Releasing(AfterRelease),
 }
 
@@ -119,8 +119,8 @@ enum AfterRelease {
 }
 
 impl Applier {
-    /// Creates an applier. If a former copy `is_read`, it opens the files once that is released, and otherwise on
-    /// [`Command::Open`].
+    /// Creates an applier. It opens the files on [`Command::Open`], or with `is_read` once the previous copy of this database has
+    /// released them.
     pub(crate) fn new(id: LocalId, resources: Arc<Resources>, is_read: bool) -> Self {
         Self {
             id,
@@ -146,7 +146,7 @@ impl Applier {
         }
     }
 
-    /// What the inbox may hand over now.
+    /// Returns which commands the applier accepts now.
     pub(crate) fn intake(&self) -> Intake {
         match self.phase {
             Phase::Releasing(AfterRelease::Install(_) | AfterRelease::Sleep { .. }) => {
@@ -222,7 +222,7 @@ impl Applier {
         }
     }
 
-    /// The position as readers may know it.
+    /// Returns the copy's position, or `None` if the copy is damaged.
     fn readable_position(&self) -> Option<Position> {
         if self.damaged.is_some() {
             None

@@ -1,4 +1,4 @@
-//! The pages of a copy that the engine does not have open: it sleeps, or its content is at no known position.
+//! Reads pages directly from the file of a copy that is closed, because it is idle or its content is at no known position.
 
 use tidemark_engine::{OldPages, PageError, PageSource, page_hash};
 use tidemark_host::{DiskFile, DiskPath, if_there};

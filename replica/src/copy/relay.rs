@@ -1,8 +1,8 @@
 //! How a parent's copy passes its transactions on to the feed of the children.
 //!
 //! While a child follows the database, the feed has all that the leader has sent of it, and the leader is sending all that it
-//! commits. Whatever ends that calls [`Relay::interrupt`] first: before the next message of the leader is read, or before the leader
-//! is told. All of it happens under the lock of the inbox.
+//! commits. Any code that breaks this invariant calls [`Relay::interrupt`] first: before the next message of the leader is read, or
+//! before a message is sent to the leader. All of it happens under the lock of the inbox.
 
 use std::sync::{Arc, Weak};
 
@@ -25,7 +25,7 @@ impl Relay {
         feed.push(transaction.clone());
     }
 
-    /// Makes the children ask for the database again.
+    /// Ends the children's subscriptions to the database with `NotYet`, so that they subscribe again.
     pub(super) fn interrupt(&self, database: LocalId) {
         if let Some(feed) = self.0.upgrade() {
             feed.withhold(database, Withheld::NotYet);
@@ -42,8 +42,8 @@ impl Relay {
 }
 
 impl DatabaseCopy {
-    /// Pushes all further transactions into `feed`. Returns whether a child can follow now: the copy is sound, and a probe has
-    /// shown that the leader sends it.
+    /// Pushes all further transactions into `feed`. Returns whether a child can follow now: the copy is intact, and a probe has shown
+    /// that the leader sends it.
     pub(crate) fn relay_to(&self, feed: &Arc<Feed>) -> bool {
         let proof = self.stream.probes.proof();
         let mut inbox = self.inbox.lock();

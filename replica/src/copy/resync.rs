@@ -1,4 +1,4 @@
-//! One try to resynchronise a database: hashes out, the pages that differ in. The engine's [`ImageReceiver`] keeps them.
+//! One attempt to resynchronise a database: send page hashes, and receive the differing pages into an [`ImageReceiver`].
 
 use tidemark_engine::{AssemblyError, ImageReceiver, OldPages};
 use tidemark_host::budget::{Permit, WaitingPool};
@@ -12,23 +12,23 @@ pub(crate) struct Resync {
     pub(crate) receiver: ImageReceiver,
     /// Whether the copy was damaged when its hashes were taken.
     pub(crate) was_damaged: bool,
-    /// Whether pages before the image's beginning belong to it. Otherwise they are of an image that was given up.
+    /// Whether pages that arrive before `ImageBegin` belong to this image. Otherwise they are left from a cancelled one.
     pub(crate) takes_early_pages: bool,
     pub(crate) received_bytes: usize,
     /// This bounds how many databases resynchronise at once.
     pub(crate) permit: Permit,
 }
 
-/// What a broken try leaves, so that the next one need not read any file again.
+/// The state of an interrupted resync, kept so that the next attempt need not read any file again.
 #[derive(Debug)]
 pub(crate) struct Paused {
     pub(crate) receiver: ImageReceiver,
-    /// The pages of a damaged copy, which does not change.
+    /// The local pages and their hashes. Kept only for a damaged copy, because that does not change meanwhile.
     pub(crate) old: Option<OldPages>,
 }
 
 impl Resync {
-    /// Takes pages. A large image trades its permit for one of `large`, so that small images need not wait for it.
+    /// Stores received pages. A large image swaps its permit for one from `large`, so that small images need not wait for it.
     pub(crate) fn pages(
         &mut self,
         pages: &Pages,

@@ -14,26 +14,26 @@ use tokio::sync::oneshot;
 
 const SUPERSEDED: &str = "superseded";
 
-/// What a recovered cell began with.
+/// The catalogue and the epoch of a recovered cell.
 #[derive(Debug)]
 pub(crate) struct Restore {
     pub(crate) catalogue: Catalogue,
     pub(crate) epoch: Epoch,
 }
 
-/// What becomes of a copy.
+/// The result of checking a local copy against a recovered cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
-    /// The cell has all of it.
+    /// The cell has all of the copy's writes.
     Covered,
-    /// Only the cell's history can tell.
+    /// Undecided: the cell's history must be checked with this query.
     Unproved(AncestryQuery),
-    /// Its files are copied.
+    /// The cell may lack some of the copy's writes, so its files are backed up.
     SetAside,
 }
 
 impl Restore {
-    /// Decides on a copy at this position, which is `None` if the copy is damaged.
+    /// Decides whether a copy must be backed up. `position` is `None` if the copy is damaged.
     fn decide(&self, database: LocalId, position: Option<Position>) -> Outcome {
         let Some(position) = position else {
             return Outcome::SetAside;
@@ -96,7 +96,7 @@ pub(crate) fn is_superseded(directory: &DiskPath) -> bool {
     directory.join(SUPERSEDED).exists()
 }
 
-/// Notes that the copy in this directory has a state of its source again.
+/// Durably removes the `superseded` marker, after an image from the source has replaced the copy.
 pub(crate) fn replaced(directory: &DiskPath) -> io::Result<()> {
     match directory.join(SUPERSEDED).remove_file() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -26,7 +26,7 @@ const DELETED: &str = "deleted";
 #[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct StoredListing {
     pub(super) listing: Listing,
-    /// Since when the copy is not followed, in milliseconds since 1970.
+    /// When replication of the copy was paused, in milliseconds since 1970.
     pub(super) paused_ms: Option<u64>,
 }
 
@@ -43,7 +43,7 @@ pub(super) fn store_settings(data: &DiskPath, settings: &ClusterSettings) -> io:
     data.join(SETTINGS).replace(&encode(MAGIC, settings))
 }
 
-/// Lists the databases that have files and no copy, with their listings. Removes what a kill or `--copies asked` has left. Blocks.
+/// Lists the databases that are on disk but not loaded, with their listings. Cleans up after a crash or `--copies asked`. Blocks.
 pub(super) fn load_all(state: &ReplicaState) -> io::Result<Vec<(LocalId, Option<StoredListing>)>> {
     let whole_cell = state.own.holds_catalogue.then(|| state.cell_of(&state.own));
     let mut found = Vec::new();
@@ -84,7 +84,7 @@ pub(super) fn store(state: &ReplicaState, stored: StoredListing) {
         });
 }
 
-/// Queues the removal of a database's files, unless a copy has them.
+/// Queues the removal of a database's files, unless they are in use by a `DatabaseCopy`.
 pub(super) fn remove(state: &ReplicaState, id: LocalId) {
     state.copy_set.on_files([id], |[directory]| {
         // The directory is renamed first, so that a crash cannot leave half a copy.
@@ -95,9 +95,9 @@ pub(super) fn remove(state: &ReplicaState, id: LocalId) {
     });
 }
 
-/// Makes the pages of a moved database the beginning of its image under the new local id, and removes the rest.
+/// Reuses the pages of a moved database as a partial image under its new local id, and removes its other files.
 ///
-/// They claim no position there: the new cell's history lacks the states before the move.
+/// The pages get no position, because the new cell's history lacks the states before the move.
 pub(super) fn pass_on(state: &ReplicaState, from: LocalId, to: LocalId) {
     state.copy_set.on_files([from, to], |[from, to]| {
         let has_pages = |path: &DiskPath| path.size().is_ok_and(|size| size > PAGE_SIZE as u64);
@@ -111,7 +111,7 @@ pub(super) fn pass_on(state: &ReplicaState, from: LocalId, to: LocalId) {
         };
         to.create_dir()?;
         pages.rename(&ImageReceiver::path_in(&to))?;
-        // The copy then asks for an image, and not for the transaction that brought all pages to the new cell.
+        // This marker makes the copy request an image, instead of the transaction that brought all pages to the new cell.
         supersede(&to)
     });
     remove(state, from);
@@ -132,7 +132,7 @@ pub(super) fn size(directory: &DiskPath) -> Option<u64> {
     Some(directory.list().ok()?.into_iter().filter_map(bytes).sum())
 }
 
-/// Looks at these files in the directory of a replica that does not run.
+/// Checks the `settings` and `listing` files of a stopped replica for damage.
 pub(crate) fn inspect(data: &DiskPath) -> Vec<Finding> {
     let copies = data.join(DATABASES).list().unwrap_or_default();
     let paths = copies

@@ -1,4 +1,4 @@
-//! Fetches listings: for reads, for pins, for children, and to check what is here.
+//! Fetches the listings of databases: for reads, for pins, for child replicas, and to revalidate the local copies.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use crate::state::ReplicaState;
 pub(super) const LOOKUP_WAIT: Duration = Duration::from_secs(5);
 /// The pause after a look-up that brought no copy.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Look-ups at a time for reads. As many run for checks, and for pins.
+/// The most concurrent lookups for reads. Revalidations and pins each have the same limit.
 pub(super) const LOOKUPS_MAX: usize = 16;
 
-/// A copy that stays while this exists, unless its database is deleted, moved or recovered.
+/// A guard that keeps a copy from eviction. It is still removed if its database is deleted, moved or recovered.
 #[derive(Debug)]
 pub(crate) struct Kept {
     pub(crate) copy: Arc<DatabaseCopy>,
@@ -72,7 +72,7 @@ async fn for_reads(state: &Arc<ReplicaState>, name: String) {
     }
 }
 
-/// Looks a name up, and acts on the answer. Returns whether its database is followed.
+/// Looks a name up, and starts replicating its database as `want` decides. Returns whether it is now replicated.
 pub(super) async fn fetch(
     state: &Arc<ReplicaState>,
     name: &str,
@@ -95,7 +95,7 @@ pub(super) async fn fetch(
         })
     };
     let Some(copy) = copy else { return Ok(false) };
-    // Copies must not be added faster than the disk makes their files.
+    // Backpressure: wait for the copy to open, so that copies are not added faster than the disk creates their files.
     let mut status = copy.watch_status();
     drop(
         timeout(
@@ -107,7 +107,7 @@ pub(super) async fn fetch(
     Ok(true)
 }
 
-/// Finds out what became of a database that has files here. After a failure, the upkeep queues it again.
+/// Revalidates the listing of a database that has files here. After a failure, `pause_and_check` queues it again.
 async fn check(state: &Arc<ReplicaState>, uuid: DatabaseId) {
     let was_connected = state.own.is_connected();
     let found = find(state, &uuid.to_string()).await;
@@ -129,7 +129,7 @@ async fn check(state: &Arc<ReplicaState>, uuid: DatabaseId) {
     }
 }
 
-/// Removes a copy that the cluster does not know, once its own stream has said so too.
+/// Handles a lookup that found no database. Removes the copy only once its stream has reported `Dropped`, or its cell is gone.
 fn on_unknown(state: &Arc<ReplicaState>, table: &mut Table, uuid: DatabaseId) {
     let id = table.of_uuid(uuid).map(Held::id);
     let Some((id, held)) = id.and_then(|id| Some((id, table.get_mut(id)?))) else {
@@ -139,7 +139,7 @@ fn on_unknown(state: &Arc<ReplicaState>, table: &mut Table, uuid: DatabaseId) {
         placing::remove(state, table, id);
     } else if held.followed.is_none() {
         held.is_doubted = true;
-        // It must not be paused again before a distant stream has answered.
+        // Resume the copy to get the stream's verdict, and mark it as read so that it is not paused again before that arrives.
         held.read.set(Instant::now());
         placing::follow(state, held);
     }
@@ -202,7 +202,7 @@ async fn find(state: &ReplicaState, name_or_id: &str) -> Result<Option<Listing>,
     })
 }
 
-/// Returns the directory, after telling it which leader the own stream has found.
+/// Returns the directory, after updating it with the leader of this replica's own cell.
 pub(super) fn directory(state: &ReplicaState) -> &Directory {
     if state.own.is_connected() || !state.directory.has_cells() {
         state

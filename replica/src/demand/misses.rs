@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// One read fetches a database up to this size.
+/// A database up to this size is fetched on its first read.
 const SMALL_BYTES: u64 = 16 << 20;
-/// A larger one needs one read for so many bytes.
+/// A database above `SMALL_BYTES` is fetched after one read for every this many bytes of its size.
 const BYTES_PER_READ: u64 = 4 << 20;
 /// The count of a name starts over after this time.
 const WINDOW: Duration = Duration::from_secs(600);
-/// Names that are counted. Beyond that, the half with the fewest reads is forgotten.
+/// The most names whose reads are counted. At the limit, the half with the fewest reads is evicted.
 const NAMES_MAX: usize = 4096;
-/// Names that wait for their look-up. Beyond that, a name waits for its next read.
+/// The capacity of the lookup queue. If it is full, a name is queued at a later read.
 const QUEUED_MAX: usize = 256;
 
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(super) struct Misses {
 struct Count {
     since: Instant,
     reads: u64,
-    /// The next look-up needs so many reads, and this time.
+    /// The read count and the time that must both be reached before the next lookup.
     next: (u64, Instant),
     is_asked: bool,
 }
@@ -58,7 +58,7 @@ impl Misses {
         is_due
     }
 
-    /// Takes a name to look up. The caller ends that with [`Self::postpone`] or [`Self::forget`].
+    /// Dequeues a name to look up. Afterwards the caller must call [`Self::postpone`] or [`Self::forget`].
     pub(super) fn next(&mut self) -> Option<String> {
         self.queue.pop_front()
     }
@@ -67,7 +67,7 @@ impl Misses {
         self.counts.get(name).map_or(1, |count| count.reads)
     }
 
-    /// Looks the name up again when it has had so many reads, and not before the pause is over.
+    /// Defers the name's next lookup until it has had `reads` reads and `pause` has passed.
     pub(super) fn postpone(&mut self, name: &str, reads: u64, now: Instant, pause: Duration) {
         let count = self.of(name, now);
         (count.next, count.is_asked) = ((reads, now + pause), false);

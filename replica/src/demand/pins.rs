@@ -1,4 +1,4 @@
-//! Fetches the databases that `--pin` names: by name, by UUID, or by the beginning of their names and `*`.
+//! Fetches the databases that `--pin` selects: by name, by UUID, or by a name prefix followed by `*`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(super) fn is_pinned(pins: &[String], entry: &CatalogueEntry) -> bool {
     })
 }
 
-/// Looks the pins up again and again, because databases are created.
+/// Looks the pins up periodically, because matching databases may be created later.
 pub(super) async fn keep_pins(state: &Arc<ReplicaState>) -> Infallible {
     let every = lookup_interval(state);
     let mut backoff = Backoff::new(RETRY_PAUSE.min(every), every);
@@ -45,7 +45,7 @@ pub(super) async fn keep_pins(state: &Arc<ReplicaState>) -> Infallible {
     std::future::pending().await
 }
 
-/// Fetches all that it can, and returns the first failure.
+/// Fetches the databases that match a pin. Continues after a failed fetch, and returns the first failure.
 async fn fetch_pin(state: &Arc<ReplicaState>, pin: &str) -> Result<(), Failure> {
     let Some(prefix) = pin.strip_suffix('*') else {
         return fetch_missing(state, pin.to_owned()).await;

@@ -11,18 +11,18 @@ use super::files::{self, StoredListing};
 use super::table::{Followed, Held, Leftover, Table};
 use crate::state::ReplicaState;
 
-/// How much a database is wanted here.
+/// The condition under which the replica starts replicating a database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Want {
-    /// What is here stays as it is.
+    /// Do not start replicating. An existing copy stays as it is.
     No,
-    /// It is followed if files of it are here, and there is room.
+    /// Replicate only if files of the database are already here, and the disk budget allows it.
     IfCheap,
     IfRoom,
     Always,
 }
 
-/// Brings this replica in line with a fresh listing.
+/// Adds, updates or removes the local copy of a database according to a fresh listing.
 pub(super) fn place(
     state: &Arc<ReplicaState>,
     table: &mut Table,
@@ -32,7 +32,7 @@ pub(super) fn place(
     let CatalogueEntry {
         id, uuid, moves, ..
     } = listing.entry;
-    // Only the recovery of a cell takes a move back, and then the later local id is dropped.
+    // Ignore a listing from before a known move. Only a cell's recovery undoes a move, and then the later local id is dropped.
     if table
         .of_uuid(uuid)
         .is_some_and(|held| held.listing.entry.moves > moves && !held.was_dropped)
@@ -49,7 +49,7 @@ pub(super) fn place(
     let discard_former = || before.inspect(|before| files::remove(state, before.id));
 
     if state.own.holds_catalogue && listing.cell == state.cell_of(&state.own) {
-        // The catalogue will list it in a moment.
+        // The database is in this replica's own cell, so it needs no on-demand copy: the catalogue will list it in a moment.
         if !state.may_hold(&listing.entry) {
             discard_former();
             return files::remove(state, id);
@@ -114,7 +114,7 @@ pub(super) fn place(
     }
 }
 
-/// Gives a copy its newer listing. Returns whether reads would notice the difference.
+/// Replaces a copy's listing with a newer one. Returns whether the change affects reads.
 fn renew(held: &mut Held, mut listing: Listing) -> bool {
     let old = &held.listing;
     let is_changed = (&old.entry, old.origin, &old.epoch_ends, old.position.epoch)
@@ -125,7 +125,7 @@ fn renew(held: &mut Held, mut listing: Listing) -> bool {
             listing.position.epoch,
         );
     if old.catalogue.epoch >= listing.catalogue.epoch {
-        // The stream may have yet to check that the cell still has the old state.
+        // Keep the old catalogue position: the stream may have yet to check that the cell still has that state.
         listing.catalogue = old.catalogue;
     }
     if let Some(followed) = held.followed.as_mut().filter(|_| held.is_doubted) {
@@ -136,7 +136,7 @@ fn renew(held: &mut Held, mut listing: Listing) -> bool {
     is_changed
 }
 
-/// Takes out what is here of a database under another local id, and closes it.
+/// Closes and returns the database's copy under an earlier local id (from before a move), and removes it from the table.
 fn take_former(
     state: &ReplicaState,
     table: &mut Table,
@@ -167,7 +167,7 @@ fn take_former(
     })
 }
 
-/// Removes unused copies until so many more bytes fit. Removes none and returns false if that would not be enough.
+/// Evicts unused copies until `bytes` more fit the disk budget. Evicts none and returns false if that would not be enough.
 fn make_room(state: &ReplicaState, table: &mut Table, bytes: u64) -> bool {
     let budget = state.config.copies_disk.unwrap_or(u64::MAX);
     let mut lacking = table.bytes().saturating_add(bytes).saturating_sub(budget);
@@ -194,7 +194,7 @@ fn make_room(state: &ReplicaState, table: &mut Table, bytes: u64) -> bool {
     true
 }
 
-/// Follows a copy. It stays paused if its cell is not known here.
+/// Starts replicating a copy. It stays paused if its cell is not known here.
 pub(super) fn follow(state: &Arc<ReplicaState>, held: &mut Held) {
     let (id, listing) = (held.id(), &held.listing);
     let known = state.key_and_region().zip(state.stream(listing.cell));
@@ -232,14 +232,14 @@ fn store(state: &ReplicaState, held: &Held, paused_ms: Option<u64>) {
     );
 }
 
-/// Forgets a copy on demand, and deletes its files.
+/// Removes an on-demand copy from the table, and deletes its files.
 pub(super) fn remove(state: &ReplicaState, table: &mut Table, id: LocalId) {
     state.copy_set.delete(id);
     files::remove(state, id);
     table.remove(id);
 }
 
-/// Prepares for a database that the own catalogue now lists. If it was here under another local id, those pages are its base.
+/// Prepares for a database that was added to the replica's catalogue. Reuses its pages from an earlier local id, if any.
 pub(crate) fn arriving(state: &ReplicaState, entry: &CatalogueEntry) {
     let table = &mut *state.demand.table.write();
     if let Some(before) = take_former(state, table, entry) {
@@ -248,7 +248,7 @@ pub(crate) fn arriving(state: &ReplicaState, entry: &CatalogueEntry) {
     table.leftovers.remove(&entry.uuid);
 }
 
-/// Takes over a copy that the own catalogue no longer lists. It was deleted, or has moved.
+/// Closes a copy that the replica's catalogue no longer lists, and queues a lookup to see if it was deleted or has moved.
 pub(crate) fn departed(state: &ReplicaState, id: LocalId, uuid: DatabaseId) {
     let table = &mut *state.demand.table.write();
     if !state.copy_set.close(id) {

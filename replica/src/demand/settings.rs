@@ -1,7 +1,7 @@
 //! The cluster settings at a replica without a catalogue: the key of bookmarks, the revoked tokens and the cells.
 //!
-//! They come from the own cell's leader by a long poll, and only while the stream has accepted that cell. They are stored, so a
-//! restart needs no cell.
+//! They come from the leader of the replica's own cell by a long poll, and only while the stream has accepted that cell. They are
+//! stored, so a restart works without reaching the cell.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::config::BACKOFF_MIN;
 use crate::metrics::Age;
 use crate::state::ReplicaState;
 
-/// Longer than a leader holds the poll.
+/// The timeout of the long poll. It is longer than the time for which a leader holds the request.
 const POLL_WAIT: Duration = Duration::from_secs(10);
 /// How often the poll checks that its node is still the stream's leader.
 const LEADER_LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -28,11 +28,11 @@ const LEADER_LOOK_EVERY: Duration = Duration::from_millis(200);
 pub(crate) struct Settings {
     /// The revoked tokens are sorted by id.
     current: RwLock<Option<Arc<ClusterSettings>>>,
-    /// The state of the own cell's catalogue that the directory showed at the start, if `--copies` has changed.
+    /// If `--copies` has changed, the catalogue position that the previous mode left in the data directory.
     pub(super) former_position: Mutex<Option<Position>>,
     /// Why the last poll failed.
     failure: Mutex<Option<String>>,
-    /// The time since the leader last confirmed them.
+    /// The time since the leader last confirmed the settings.
     pub(super) age: Age,
 }
 
@@ -47,7 +47,7 @@ impl Settings {
         revoked.binary_search_by_key(&token, |it| &it.id).is_ok()
     }
 
-    /// Returns a state that the own cell's catalogue is known to have had.
+    /// Returns a known past or current position of the catalogue of this replica's own cell.
     pub(crate) fn position(&self) -> Option<Position> {
         (*self.former_position.lock()).or(self.get().map(|it| it.position))
     }
@@ -66,7 +66,7 @@ pub(super) fn adopt(state: &ReplicaState, mut settings: ClusterSettings) {
 
 pub(super) async fn keep_settings(state: &Arc<ReplicaState>) -> Infallible {
     let (config, settings) = (&state.config, &state.demand.settings);
-    // The own cell's number is not known at first, so the node's directory cannot reach it.
+    // Use a separate `Directory`: the node's own needs the cell's number, which is not known at first.
     let client = Directory::new(
         &config.cluster_secret,
         &state.environment.connector,
@@ -152,7 +152,7 @@ async fn take(
     let written = state
         .on_disk_thread(move || files::store_settings(&directory, &copy))
         .await;
-    // A token is revoked even if the disk is full.
+    // Apply the settings even if the write failed, so that tokens are revoked on a full disk too.
     adopt(state, new);
     written.map_err(|error| format!("its settings cannot be stored: {error}"))?;
     *stored = Some(version);

@@ -21,11 +21,11 @@ pub(super) struct Table {
     held: BTreeMap<LocalId, Box<Held>>,
     by_uuid: BTreeMap<DatabaseId, LocalId>,
     by_name: BTreeMap<String, LocalId>,
-    /// The sum over `held`.
+    /// The total size on disk of the copies in `held`.
     bytes: u64,
-    /// The copies that were not in use a moment ago, the least recently read first.
+    /// The eviction candidates: the copies that were unused at the last scan, the least recently read first.
     pub(super) unused: VecDeque<LocalId>,
-    /// By UUID. If that is not known, the local id stands for it.
+    /// The files that have no listing, keyed by UUID, or by the local id if the UUID is unknown.
     pub(super) leftovers: BTreeMap<DatabaseId, Leftover>,
     pub(super) checks: Checks,
 }
@@ -34,21 +34,21 @@ pub(super) struct Table {
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) listing: Listing,
-    /// It is `None` while the copy is paused.
+    /// The replication state, or `None` while the copy is paused.
     pub(super) followed: Option<Followed>,
-    /// When it was last paused, in milliseconds since 1970.
+    /// When the copy was last paused, in milliseconds since 1970.
     pub(super) paused_ms: u64,
     pub(super) read: Age,
-    /// When it came into the table.
+    /// When the copy was added to the table.
     pub(super) added: Instant,
-    /// When it was last looked up, or queued for that.
+    /// When the listing was last fetched, or queued for a refresh.
     pub(super) checked: Instant,
     pub(super) is_pinned: bool,
-    /// Each child that follows the copy has a clone.
+    /// A reference count: each child replica that follows the copy holds a clone.
     pub(super) keepers: Arc<()>,
     /// Whether the listing seems to be out of date.
     pub(super) is_doubted: bool,
-    /// Whether an accepted source has said *dropped* since the listing was fetched.
+    /// Whether an accepted source has sent `Dropped` since the listing was fetched.
     pub(super) was_dropped: bool,
     /// The status of the copy when its files were last measured. The inner `None` stands for a paused one.
     pub(super) measured: Option<Option<Status>>,
@@ -68,17 +68,17 @@ pub(super) struct Followed {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Leftover {
     pub(super) id: LocalId,
-    /// Whether the database is fetched at once if it has moved.
+    /// Whether the database was being replicated. If so and it has moved, it is fetched at once.
     pub(super) was_followed: bool,
 }
 
-/// The UUIDs that wait to be looked up. Each is there at most twice, so the copies on disk bound them.
+/// The queue of UUIDs whose listings must be refreshed. Each is in it at most twice, so the copies on disk bound its size.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     urgent: BTreeSet<DatabaseId>,
     routine: BTreeSet<DatabaseId>,
     running: BTreeSet<DatabaseId>,
-    /// The turns go round from here, so that a cell which is away holds up no other for ever.
+    /// The last UUID started. Lookups go round-robin from it, so that an unreachable cell cannot starve the others.
     last: Option<DatabaseId>,
 }
 
@@ -109,13 +109,13 @@ impl Held {
         self.bytes
     }
 
-    /// Estimates its files from its listing: the pages, their hashes or frames, and the small files.
+    /// Estimates the copy's size on disk from its listing: the pages, their hashes or frames, and the small files.
     pub(super) fn expected_bytes(&self) -> u64 {
         let pages = self.listing.file_size;
         pages.saturating_add(pages / 128 + 5 * 1024)
     }
 
-    /// Whether it serves, or will as soon as it has arrived.
+    /// Whether the copy serves reads, or will once it has reached its listing's position.
     pub(super) fn is_expected(&self) -> bool {
         self.followed.is_some() && !self.is_doubted
     }
@@ -135,12 +135,12 @@ impl Held {
         has_arrived
     }
 
-    /// Whether a pin or a child needs it, whatever the budget.
+    /// Whether a pin or a child replica needs the copy, whatever the disk budget.
     pub(super) fn must_stay(&self) -> bool {
         self.is_pinned || Arc::strong_count(&self.keepers) > 1
     }
 
-    /// Whether it must stay, or was read within this time.
+    /// Whether the copy must not be evicted, or was read within this time.
     pub(super) fn is_used(&self, within: Duration) -> bool {
         self.must_stay() || (self.followed.is_some() && self.read.get() < within)
     }
@@ -176,7 +176,7 @@ impl Table {
         self.bytes
     }
 
-    /// Adds a copy whose local id and UUID no other has. It takes over the name.
+    /// Adds a copy with a new local id and UUID. Another copy with the same name loses it, and is revalidated.
     pub(super) fn insert(&mut self, held: Held) {
         let entry = &held.listing.entry;
         self.by_uuid.insert(entry.uuid, entry.id);
@@ -198,7 +198,7 @@ impl Table {
         Some(*held)
     }
 
-    /// Stops a copy from serving until it has been looked up.
+    /// Stops a copy from serving reads until its listing has been refreshed.
     pub(super) fn doubt(&mut self, id: LocalId) {
         if let Some(held) = self.held.get_mut(&id) {
             held.is_doubted = true;
@@ -206,7 +206,7 @@ impl Table {
         }
     }
 
-    /// Records the size of a copy's files. One that has yet to arrive keeps the room that it will need.
+    /// Records the size of a copy's files. A copy that is still being fetched counts with at least its expected size.
     pub(super) fn set_bytes(&mut self, id: LocalId, mut bytes: u64) {
         let Some(held) = self.held.get_mut(&id) else {
             return;
@@ -230,7 +230,7 @@ impl Checks {
         }
     }
 
-    /// Takes the next UUID, unless `max` are running. Routine checks leave half of that to urgent ones.
+    /// Dequeues the next UUID, unless `max` lookups are running. Routine ones start only below half of `max`.
     pub(super) fn begin(&mut self, max: usize) -> Option<DatabaseId> {
         let next = |of: &BTreeSet<DatabaseId>, max| {
             let later = self

@@ -1,4 +1,4 @@
-//! Loads the copies on demand, and then measures, pauses, checks and removes them. One timer serves all.
+//! Loads the on-demand copies, and periodically measures, pauses, revalidates and evicts them, all on one timer.
 
 use std::cmp::Reverse;
 use std::convert::Infallible;
@@ -19,14 +19,14 @@ use crate::copy_status::{Condition, Status};
 use crate::state::ReplicaState;
 
 const TICK: Duration = Duration::from_secs(1);
-/// How often pins are looked up, and the copies of a cell that is away.
+/// How often pins are looked up, and the copies of an unreachable cell.
 const LOOKUP_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) fn lookup_interval(state: &ReplicaState) -> Duration {
     LOOKUP_EVERY.min(state.config.copies_idle)
 }
 
-/// Reads the stored settings, and loads the copies if they or the catalogue allow that.
+/// Reads the stored cluster settings, and loads the on-demand copies if `can_load` allows it.
 pub(crate) async fn prepare(state: &Arc<ReplicaState>) -> io::Result<()> {
     let (directory, is_all) = (state.config.directory.clone(), state.own.holds_catalogue);
     let catalogue = state.resources.directory_of(LocalId::CATALOGUE);
@@ -55,7 +55,7 @@ fn can_load(state: &ReplicaState) -> bool {
     is_needed && state.key_and_region().is_some()
 }
 
-/// Does all the work for copies on demand, until the node stops. It only waits while none can be needed.
+/// The background task for on-demand copies. It runs until shutdown, and is idle while the node can have none.
 pub(crate) async fn run(state: Arc<ReplicaState>) {
     let state = &state;
     let copies = async {
@@ -87,7 +87,7 @@ async fn load(state: &Arc<ReplicaState>) -> io::Result<()> {
     let mut found = state
         .on_disk_thread(move || files::load_all(&shared))
         .await?;
-    // A kill may leave two copies of one UUID, or of one name. The later one wins.
+    // A crash may leave two copies with one UUID or name. Sort them so that the later one wins.
     found.sort_by_cached_key(|(_, stored)| {
         stored
             .as_ref()
@@ -108,7 +108,7 @@ async fn load(state: &Arc<ReplicaState>) -> io::Result<()> {
         if let Some(earlier) = table.of_uuid(listing.entry.uuid).map(Held::id) {
             placing::remove(state, table, earlier);
         }
-        // The database may have moved into the own cell while the replica had no catalogue.
+        // The database may have moved into the replica's own cell while it had no catalogue.
         let is_outdated = state.catalogue().is_some_and(|catalogue| {
             let own = catalogue.owned(catalogue.local(listing.entry.uuid));
             own.is_some_and(|own| own.moves > listing.entry.moves)
@@ -137,7 +137,7 @@ async fn keep_up(state: &Arc<ReplicaState>) -> Infallible {
         if !was_accepted && state.own.is_connected() {
             was_accepted = true;
             *state.demand.settings.former_position.lock() = None;
-            // With `--copies all` it has a copy, and stays.
+            // Delete the catalogue files left by an earlier `--copies all`. In that mode they are in use, and this does nothing.
             files::remove(state, LocalId::CATALOGUE);
         }
         measure(state).await;
@@ -192,7 +192,7 @@ async fn measure(state: &ReplicaState) {
     }
 }
 
-/// Pauses the copies that nobody reads, and queues a look-up of those about which no stream would tell.
+/// Pauses idle copies, and queues a lookup for those whose deletion or move no stream would report.
 fn pause_and_check(state: &ReplicaState, table: &mut Table) {
     let (now, idle) = (Instant::now(), state.config.copies_idle);
     let mut due = Vec::new();
@@ -203,7 +203,7 @@ fn pause_and_check(state: &ReplicaState, table: &mut Table) {
         let every = match &held.followed {
             None => idle,
             Some(_) if !state.has_cell(held.listing.cell) => TICK,
-            // While its cell is away, a copy is all that can answer.
+            // Do not pause a copy while its cell is unreachable: nothing else can answer its reads.
             Some(it) if it.stream.disconnected_for() > SUCCESSOR_WAIT => lookup_interval(state),
             Some(it) if it.stream.is_connected() && !held.is_used(idle) => {
                 placing::pause(state, held);
@@ -234,9 +234,9 @@ fn pause_and_check(state: &ReplicaState, table: &mut Table) {
     }
 }
 
-/// Removes the least recently read copies while all are above the budget. Returns whether they fit now.
+/// Evicts the least recently read copies while their total exceeds the disk budget. Returns whether they fit now.
 ///
-/// Among those in use the newest goes first, so one that is larger than expected displaces no other.
+/// Among copies in use the newest is evicted first, so one that is larger than expected displaces no other.
 fn keep_budget(state: &ReplicaState, table: &mut Table) -> bool {
     let Some(budget) = state.config.copies_disk else {
         return true;
@@ -266,7 +266,7 @@ fn keep_budget(state: &ReplicaState, table: &mut Table) -> bool {
             continue;
         }
         if let Some(held) = table.get(id).filter(|_| is_used) {
-            // Copies have grown. The next read must not fetch this one straight back.
+            // A copy in use is evicted because copies have grown. Keep the next read from fetching it straight back.
             let entry = &held.listing.entry;
             for name in [&entry.name, &entry.uuid.to_string()] {
                 state.demand.misses.lock().postpone(name, 1, now, in_use);

@@ -1,12 +1,12 @@
 //! Whether waiting for a copy is expected to be faster than forwarding the read.
 //!
-//! What a read wants was committed before the read arrived, so it is already on its way. On a stream that is not late it arrives
-//! within half a round trip, sooner than any other node could answer. If the stream is late, or much is received and not applied,
-//! the wait is estimated from the number of missing transactions and from their recent pace. It is then compared with the round trip.
+//! The state that a read needs was committed before the read arrived, so it is already on its way. On a stream without lag it arrives
+//! within half a round trip, sooner than any other node could answer. If the stream lags, or much is received and not applied, the
+//! wait is estimated from the number of missing transactions and from their recent pace. It is then compared with the round trip.
 
 use std::time::Duration;
 
-/// What is known about how soon transactions arrive and become readable.
+/// Estimates of how soon transactions arrive and become readable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Forecast {
     /// The shortest round trip to the source. It is `None` if the source answers no probes.
@@ -22,9 +22,9 @@ pub(crate) struct Forecast {
     pub(crate) backlog: bool,
 }
 
-/// How much longer than the round trip an answer may take because of the two machines.
+/// The allowance for processing time on both machines, before a slow probe counts as lag.
 const SLACK: Duration = Duration::from_millis(10);
-/// The least that forwarding costs, however near the primary is.
+/// The minimum assumed latency of forwarding, however near the leader is.
 const TRIP_MIN: Duration = Duration::from_millis(20);
 
 impl Forecast {
@@ -54,7 +54,7 @@ impl Forecast {
 
     /// Whether forwarding is expected to be faster than waiting for a proof that the copy is at most `bound` stale.
     pub(crate) fn forwards_for(&self, bound: Duration) -> bool {
-        // A proof is as old as the answer took.
+        // When a proof arrives, it is already as old as its probe's latency.
         let too_old = self
             .round_trip
             .is_none_or(|round_trip| round_trip.max(self.delay) > bound);

@@ -19,14 +19,14 @@ use tidemark_protocol::Position;
 use super::Proof;
 use crate::copy_status::{Condition, Status};
 
-/// A longer pause between two transactions says nothing about their pace.
+/// Longer pauses between two transactions are left out of the average `pace`.
 const PACE_MAX: Duration = Duration::from_secs(1);
 
-/// What the stream has brought of one database, and what that proves about its copy.
+/// Tracks the messages received for one database, to bound the staleness of its copy.
 #[derive(Debug, Default)]
 pub(crate) struct FreshnessTracker {
-    /// The connection on which the database was requested, and the time from which probes count: the request was in the outbox,
-    /// and the last image had ended.
+    /// The number of the connection with the subscription, and the time after which probes count: when `Follow` was queued, or when
+    /// the last image ended.
     followed: Option<(u64, Instant)>,
     gap: Gap,
     /// The position of the last transaction or image that was received.
@@ -40,7 +40,7 @@ pub(crate) struct FreshnessTracker {
     /// See [`super::Forecast::work`].
     work: Option<Duration>,
     behind: Option<Behind>,
-    /// Whether the database was listed while the replica ran, and was never current or behind since.
+    /// Whether the database was added while the replica ran, and has neither caught up nor fallen behind since.
     is_new: bool,
     /// See [`CopyFreshness::is_refused`].
     is_refused: bool,
@@ -51,21 +51,21 @@ pub(crate) struct FreshnessTracker {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Behind {
     pub(crate) since: Instant,
-    /// Whether all replicas are likely to be behind with it: see [`crate::lag`].
+    /// Whether all replicas are likely to lag on this database, so that `/ready` ignores it: see [`crate::lag`].
     pub(crate) is_shared: bool,
     had_image: bool,
 }
 
-/// What must arrive before transactions continue the copy.
+/// The message that must arrive next, before transactions can be applied to the copy again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Gap {
     #[default]
     None,
-    /// The source must ask for hashes, or be asked again. Parts of an image that still arrive were sent earlier.
+    /// Awaiting `NeedHashes` or a new subscription. Image messages that still arrive are stale.
     Start,
-    /// An image must begin.
+    /// Awaiting `ImageBegin`.
     Image,
-    /// The image must end.
+    /// Awaiting `ImageEnd`.
     Rest,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct CopyFreshness {
     pub(crate) pace: Option<Duration>,
     /// See [`super::Forecast::work`].
     pub(crate) work: Option<Duration>,
-    /// Whether a parent will not send the database. The copy may then stay old for ever, and is not read.
+    /// Whether the parent replica refuses to send the database. The copy may then stay stale for ever, and is not read.
     pub(crate) is_refused: bool,
 }
 
@@ -99,7 +99,7 @@ impl FreshnessTracker {
             is_shared: std::mem::take(&mut self.is_new) || self.has_received_all(proof),
             had_image: false,
         });
-        // One that needs a second image does not keep up.
+        // A copy that needs a second image is not keeping up, so its lag is this replica's own.
         let is_shared = behind.is_shared && !behind.had_image;
         self.behind = Some(Behind {
             is_shared,
@@ -113,12 +113,12 @@ impl FreshnessTracker {
         if self.has_received_all(proof) {
             (self.behind, self.is_new) = (None, false);
         }
-        // A source that answers no probe proves no more than the end of an image.
+        // If the source answers no probes, the end of the image is the only sign of having caught up.
         self.behind
             .filter(|_| proof.is_some() || self.gap != Gap::None)
     }
 
-    /// Starts over, just before the source is asked for the database.
+    /// Resets the tracker, just before a new subscription to the database.
     pub(crate) fn restart(&mut self, status: &Status, proof: Option<Proof>, gap: bool) {
         self.look(status, proof); // the last proof of the previous connection
         self.behind(proof);
@@ -126,12 +126,12 @@ impl FreshnessTracker {
         self.gap = if gap { Gap::Start } else { Gap::None };
         self.received = None;
         if status.position.is_none() {
-            // A parent's image may be older than what the copy had before its damage.
+            // Discard the proof: a parent's image may be older than the copy was before it was damaged.
             self.complete = None;
         }
     }
 
-    /// Records that the request is in the outbox.
+    /// Records that the `Follow` request is queued on this connection.
     pub(crate) fn followed(&mut self, connection: u64) {
         self.followed = Some((connection, Instant::now()));
     }
@@ -164,28 +164,28 @@ impl FreshnessTracker {
         self.gap = Gap::Image;
     }
 
-    /// Records that nothing comes until the source is asked again.
+    /// Records that the source has ended the subscription.
     pub(crate) fn dropped(&mut self) {
         self.gap = Gap::Start;
     }
 
-    /// Records that a parent does not send the database. Returns whether that is new.
+    /// Records that the parent replica refuses the database. Returns false if that was recorded already.
     pub(crate) fn refused(&mut self) -> bool {
         self.behind = None;
         !std::mem::replace(&mut self.is_refused, true)
     }
 
-    /// Records that the stream's messages no longer reach the copy. No probe counts from now on, even if the applier asks again.
+    /// Records that the stream's messages no longer reach the copy. No probe counts from now on, even if the applier subscribes again.
     pub(crate) fn removed(&mut self) {
         self.is_removed = true;
     }
 
-    /// Records that the source is about to be asked for no more. No later probe counts.
+    /// Records that the replica is about to unsubscribe. No later probe counts.
     pub(crate) fn unfollowed(&mut self) {
         self.followed = None;
     }
 
-    /// Returns the newest position that was received, if the copy is sound and the source continues from there.
+    /// Returns the newest position that was received, if the copy is intact and the source continues from there.
     pub(crate) fn newest_without_gap(
         &self,
         status: &Status,
@@ -242,7 +242,7 @@ impl FreshnessTracker {
             .followed
             .zip(proof)
             .filter(|_| self.gap == Gap::None && !self.is_removed);
-        // Within one tick of the clock, the probe may have come first.
+        // Compare strictly: with equal timestamps, the probe may have been sent before the subscription.
         both.is_some_and(|((on, at), proof)| on == proof.connection && at < proof.at)
     }
 
@@ -296,7 +296,7 @@ mod tests {
         }
     }
 
-    /// A copy at 5 that asked for what follows on connection 1.
+    /// Returns the tracker of a copy at sequence number 5 that has subscribed on connection 1.
     fn following() -> FreshnessTracker {
         let mut tracker = FreshnessTracker::default();
         tracker.restart(&status(5, Condition::Detached), None, false);
@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(complete(&mut tracker, &behind, answer), None);
         let there = status(6, Condition::Following);
         assert_eq!(complete(&mut tracker, &there, answer), Some(answer.at));
-        // What comes later takes nothing of that back.
+        // A later, unapplied transaction does not invalidate the earlier proof.
         tracker.received(at(7));
         assert_eq!(complete(&mut tracker, &there, proof(1)), Some(answer.at));
     }
@@ -381,7 +381,7 @@ mod tests {
             assert_eq!(complete(&mut tracker, status, begun), None);
         }
         tracker.image_ended();
-        // What was committed while it was on its way comes only now.
+        // Transactions committed during the image transfer arrive only after its end.
         assert_eq!(complete(&mut tracker, &there, begun), None);
         let ended = proof(1);
         assert_eq!(complete(&mut tracker, &catching, ended), None);

@@ -1,7 +1,7 @@
 //! Decides from a copy's status, without I/O, whether a read runs now, waits or misses its contract.
 //!
-//! A read that may be forwarded waits only while the [`Forecast`] says that waiting is faster. Any other read waits for as long as
-//! its deadline allows.
+//! A read that may be forwarded waits only while the [`Forecast`] predicts that waiting is faster. Any other read waits for as long
+//! as its deadline allows.
 
 use std::time::Duration;
 
@@ -18,25 +18,25 @@ pub(crate) enum Decision {
     Read,
     /// Wait until the copy's status changes.
     Wait,
-    /// Open the files of a copy that sleeps, and wait for that.
+    /// Reopen a copy that was closed as idle, and wait for that.
     Wake,
     Miss(Miss),
     /// Forward the read now, because waiting is expected to take longer.
     Forward(Miss),
 }
 
-/// How a contract is missed.
+/// Why the local copy does not meet a read's requirements.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Miss {
-    /// The bookmark lies ahead.
+    /// The copy has not reached the bookmark's position.
     Behind {
         reached: Position,
     },
-    /// The bookmark names other content than this history has at its place.
+    /// The bookmark has the copy's epoch and sequence number, but another checksum.
     Lost {
         reached: Position,
     },
-    /// It is not proved that the copy is as fresh as wanted.
+    /// The copy is not proved to be within the requested staleness.
     Old {
         staleness: Option<Duration>,
     },
@@ -52,11 +52,11 @@ pub(crate) enum Miss {
 /// What a read requires of a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Requirement {
-    /// The oldest state that it accepts.
+    /// The oldest position that the read accepts.
     pub(crate) wanted: Option<Position>,
-    /// The most staleness that it accepts.
+    /// The maximum staleness that the read accepts.
     pub(crate) bound: Option<Duration>,
-    /// The most staleness that the copy is proved to have.
+    /// The proved upper bound on the copy's staleness.
     pub(crate) staleness: Option<Duration>,
     pub(crate) on_miss: OnMiss,
 }
@@ -122,7 +122,7 @@ pub(crate) fn decide(
     }
 }
 
-/// Returns how a read that saw `position` missed its contract. With [`OnMiss::Stale`] no state is a miss.
+/// Returns why `position` does not satisfy a read, if so. With [`OnMiss::Stale`] every position does.
 pub(crate) fn shortfall(
     position: Position,
     wanted: Option<Position>,
@@ -245,7 +245,7 @@ mod tests {
         check(here(), None, OnMiss::Forward, true, &miss);
         check(here(), None, OnMiss::Stale, true, &Decision::Wait);
         check(here(), None, OnMiss::Stale, false, &miss);
-        // Not even when a position is published by mistake.
+        // A damaged copy is not read even if a position is published by mistake.
         let wrong = (Some(at(1, 9)), Condition::Damaged("torn".into()));
         check(wrong, Some(at(1, 1)), OnMiss::Error, false, &miss);
     }
@@ -304,7 +304,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// What becomes of a read that wants `lacking` transactions more than a following copy has.
+    /// Returns the decision for a read whose bookmark is `lacking` transactions ahead of a connected copy.
     fn outcome(lacking: u64, on_miss: OnMiss, forecast: Forecast) -> Decision {
         let here = Status {
             position: Some(at(1, 5)),

@@ -1,12 +1,12 @@
-//! Keeps the copies that may hold something that a recovered cell lacks.
+//! Backs up (*sets aside*) the copies that may hold writes that a recovered cell lacks.
 //!
-//! A copy of an earlier epoch is given up only with proof: it is empty, it has the checksum of the state that the cell began
-//! with, or the cell's [history confirms](super::ancestry) that it led to that state. A lower sequence number is no proof.
+//! A copy of an earlier epoch is overwritten without a backup only with proof: it is empty, it has the checksum of the state that the
+//! cell began with, or the cell's [history confirms](super::ancestry) that it led to that state. A lower sequence number is no proof.
 //!
-//! This happens before the replica takes anything from that cell, its term included:
+//! This happens before the replica accepts anything from that cell, its term included:
 //!
 //! 1. The files of each such copy, and those of the catalogue, are copied to `data/set-aside.new/databases/` and synced.
-//! 2. The folder gets its name in `data/set-aside/`, durably. It is laid out as a replica's data directory.
+//! 2. The folder is moved into `data/set-aside/`, durably. It is laid out as a replica's data directory.
 //! 3. Each of the originals gets the file `superseded`: it may be replaced by any state of the new cell.
 //! 4. The [cluster file](crate::cluster_file) gets the new epoch.
 //!
@@ -31,7 +31,7 @@ use crate::state::ReplicaState;
 
 const UNFINISHED: &str = "set-aside.new";
 
-/// Sets aside what the recovered cell may lack. No connection may feed the copies meanwhile.
+/// Backs up the copies whose writes the recovered cell may lack. No connection may update the copies meanwhile.
 pub(crate) async fn set_aside(
     state: &Arc<ReplicaState>,
     stream: &Arc<CellStream>,
@@ -70,7 +70,7 @@ pub(crate) async fn set_aside(
     .await
 }
 
-/// Copies the files of those databases that the cell is not proved to build on, and returns these. Without `restore`, copies all.
+/// Backs up the copies that the recovered cell is not proved to descend from, or all without `restore`. Returns their ids.
 async fn copy_unproved(
     state: &Arc<ReplicaState>,
     databases: Vec<LocalId>,
@@ -95,7 +95,7 @@ async fn copy_unproved(
     Ok(copied)
 }
 
-/// Has the applier of a database judge its files, and copy them if need be, between two of its steps.
+/// Runs a `SetAsideJob` for one database, on its applier so that the files do not change meanwhile.
 async fn copy(
     state: &Arc<ReplicaState>,
     database: LocalId,
@@ -122,7 +122,7 @@ async fn copy(
     copied.await.map_err(|_| closed())?
 }
 
-/// Gives the complete folder a name that no other has.
+/// Durably moves the finished backup folder into `set-aside/`, under a unique name.
 fn publish(directory: &DiskPath, epoch: Epoch) -> io::Result<DiskPath> {
     let (unfinished, all) = (directory.join(UNFINISHED), directory.join(SET_ASIDE));
     unfinished.join(DATABASES).sync()?;

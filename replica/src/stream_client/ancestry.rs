@@ -1,4 +1,4 @@
-//! Asks a recovered cell whether its history went through the states of copies that are older than what it began with.
+//! Ancestry queries: checks whether a recovered cell's history contains the states of copies older than its restore point.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::config::CONNECT_WAIT;
 use crate::state::ReplicaState;
 use crate::upstream::Upstream;
 
-/// Time for the answer to one message.
+/// The timeout for the reply to one batch of queries.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
-/// The node that is asked, and the way to it.
+/// Sends ancestry queries to one node.
 #[derive(Clone, Copy)]
 pub(crate) struct AncestryClient<'a> {
     pub(crate) connector: &'a dyn Connector,
@@ -28,7 +28,7 @@ pub(crate) struct AncestryClient<'a> {
 }
 
 impl AncestryClient<'_> {
-    /// Returns the databases whose states it confirms. A failure confirms no more of them.
+    /// Returns the databases whose states are in the cell's history. After an error, only those confirmed so far.
     pub(crate) async fn confirms(
         self,
         state: &ReplicaState,

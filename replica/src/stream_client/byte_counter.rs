@@ -1,4 +1,4 @@
-//! Whether bytes still move on a connection: what tells a slow link from a dead one.
+//! Counts a connection's bytes, to distinguish a slow link from a dead one.
 //!
 //! A transaction is one message and may be large; on a slow link it takes longer than any sensible bound
 //! on silence, and heartbeats queue behind it. So silence is counted in bytes, not in messages.
@@ -17,12 +17,12 @@ use tokio_util::io::{InspectReader, InspectWriter};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ByteCounter(Arc<AtomicU64>);
 
-/// Nothing moved for too long.
+/// The error that no byte was transferred within the time limit.
 #[derive(Debug)]
 pub(crate) struct Stalled;
 
 impl ByteCounter {
-    /// Waits for `future` as long as no `limit` passes without a byte.
+    /// Waits for `future`, and fails if no byte is transferred during a period of `limit`.
     pub(crate) async fn wait<F: Future>(
         &self,
         limit: Duration,

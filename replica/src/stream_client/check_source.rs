@@ -1,6 +1,6 @@
-//! Decides whether a node that leads may be followed, before anything of it is taken.
+//! Decides whether a source may be followed, before any of its data is accepted.
 //!
-//! It must be of this replica's cluster, of no older term than was seen, and have what this replica has. Usually its
+//! The source must be of this replica's cluster, of no older term than was seen, and have what this replica has. Usually its
 //! [`Introduction`] settles that. Otherwise the replica [looks at its catalogue](super::source_catalogue) first:
 //!
 //! - the source is of a version that does not introduce itself, or cannot tell whether it has this replica's catalogue;
@@ -23,8 +23,8 @@ use crate::cell_stream::CellStream;
 use crate::copy::set_aside::Restore;
 use crate::state::ReplicaState;
 
-/// Fails if the source is not to be followed. Returns what its cell began with, if that was restored since this replica last
-/// followed it.
+/// Fails if the source must not be followed. Returns its cell's catalogue and epoch, if that cell was restored since this replica
+/// last followed it.
 pub(super) async fn check_source(
     state: &Arc<ReplicaState>,
     stream: &Arc<CellStream>,
@@ -89,7 +89,7 @@ pub(super) async fn check_source(
     }
 }
 
-/// Fails unless this is the cluster of this replica, as far as it knows its own.
+/// Fails if this replica is known to belong to another cluster.
 pub(super) fn check_cluster(
     state: &ReplicaState,
     cluster: ClusterId,

@@ -16,7 +16,7 @@ const LARGE_BYTES: usize = 256 << 10;
 /// The decompression state of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
-    /// It is created for the first packed message, and is `None` while a thread has it.
+    /// The decompressor. It is created for the first compressed message, and is `None` while a SQL thread uses it.
     unpacker: Option<Unpacker>,
     unpacked_bytes: u64,
     /// The voters that the source named before it was accepted.
@@ -24,7 +24,7 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    /// Returns the message inside a packed one, and any other message unchanged.
+    /// Decompresses a `Packed` message, and returns any other message unchanged.
     pub(crate) async fn unpacked(
         &mut self,
         message: SourceMessage,

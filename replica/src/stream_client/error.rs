@@ -103,7 +103,7 @@ impl ConnectionError {
             .then(|| format!("{self}. {ADVICE}"))
     }
 
-    /// Whether no node leads at that address.
+    /// Whether the error shows that no leader is at the address that was tried.
     pub(crate) fn has_no_leader(&self) -> bool {
         matches!(
             self,
@@ -160,7 +160,7 @@ fn name(database: LocalId) -> String {
     }
 }
 
-/// The leader that a refusal names.
+/// Parses the leader's address from the headers of a rejected handshake.
 fn named(headers: &HeaderMap) -> Option<Leader> {
     let text = |name| headers.get(name).map(HeaderValue::to_str)?.ok();
     Some(Leader {

@@ -37,24 +37,24 @@ pub(super) struct OpenStream {
     pub(super) node: NodeId,
     pub(super) region: Region,
     pub(super) term: Term,
-    /// What its cell began with, if this replica has yet to compare its copies with that.
+    /// Set if the source's cell was restored, and this replica has yet to compare its copies with it.
     pub(super) restore: Option<Restore>,
     pub(super) introduction: Option<Introduction>,
     pub(super) socket: Socket,
     pub(super) decoder: Decoder,
-    /// Time between its heartbeats.
+    /// The time between the source's heartbeats.
     pub(super) heartbeat: Duration,
-    /// Whether it understands freshness probes.
+    /// Whether the source supports freshness probes.
     pub(super) asks: bool,
-    /// Whether it sends pages before the beginning of their image.
+    /// Whether the source may send an image's pages before `ImageBegin`.
     pub(super) resumes: bool,
-    /// Whether it understands the list of children.
+    /// Whether the source accepts the list of children.
     pub(super) takes_children: bool,
     pub(super) read: ByteCounter,
     pub(super) written: ByteCounter,
 }
 
-/// Connects to `source`. Changes nothing here.
+/// Connects to `source` and checks it, without changing this replica's state.
 pub(super) async fn open_stream(
     state: &Arc<ReplicaState>,
     stream: &Arc<CellStream>,
@@ -106,7 +106,7 @@ pub(super) async fn open_stream(
 
     let hello = ReplicaMessage::Hello {
         node: state.config.node,
-        // A source hangs up on a newer term. One that has not introduced itself would then never show who it is.
+        // Send term 0 to a source without an `Introduction`: a newer term would make it disconnect before it is identified.
         term: introduction.map_or(Term(0), |_| stream.terms.newest()),
         region: state.config.region.clone(),
     };
@@ -170,7 +170,7 @@ pub(super) fn known_cell(state: &ReplicaState, stream: &CellStream) -> Option<Ce
     stream.upstream.get().map(|upstream| upstream.cell)
 }
 
-/// Fails unless the source is what it is listed as, and a parent has what this replica needs.
+/// Fails unless the source has its configured role (voter or parent), and a parent has what this replica needs.
 fn check_role(
     state: &ReplicaState,
     stream: &CellStream,

@@ -1,13 +1,13 @@
-//! How a child chooses its source.
+//! How a child replica chooses its source.
 //!
-//! 1. A new child asks its upstream which cluster and cell that is, because a parent serves any cell. That leader records the
-//!    child, so the parent's own stream need not wait for that.
+//! 1. A new child first gets its cluster and cell from its upstream, because a parent serves any cell. That leader records the child,
+//!    so the parent's own stream need not wait for that.
 //! 2. It tries its parents in their order. The next one is tried too after a moment, and the first that accepts is followed.
 //! 3. Once each has failed, it also searches for the leader.
 //! 4. While it follows anything but its first parent, it keeps trying the earlier ones.
 //! 5. It leaves a parent that answers no probes.
 //!
-//! A parent that fails is never reported as a refused source, and disputes nothing. The leader decides that in step 3.
+//! A parent that fails is never reported as a refused source, or as lacking this replica's state. The leader decides that in step 3.
 
 use std::future::pending;
 use std::time::Duration;
@@ -24,13 +24,13 @@ use super::error::ConnectionError;
 use super::handshake::{OpenStream, known_cell, open_stream};
 use crate::sources::Source;
 
-/// The time that one parent gets before the next is tried too.
+/// The delay before the next parent is tried in parallel.
 const ALONE_WAIT: Duration = Duration::from_millis(200);
 /// The first and the longest pause between two tries of one parent.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
-/// The time for a parent's next answer to a probe.
+/// The timeout for a parent's next reply to a freshness probe.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// A parent that sends this much in that time is not cut off. Its answer waits behind data on a slow link.
+/// A parent that sends this much within `ANSWER_WAIT` does not time out: its reply is queued behind data on a slow link.
 const BUSY_BYTES: u64 = 16 << 10;
 
 impl StreamClient {
@@ -66,7 +66,7 @@ impl StreamClient {
         }
     }
 
-    /// Resolves when a parent accepts this replica that it prefers to `current`.
+    /// Resolves when a parent that is preferred over `current` accepts this replica.
     pub(super) async fn better_parent(&self, current: &Source) -> OpenStream {
         let parents = &self.state.resources.parents;
         let rank = parents

@@ -1,8 +1,7 @@
 //! Searches for the leader, at several nodes at a time.
 //!
-//! A node that hangs accepts connections and says nothing, at any of its addresses. So the client tries the next node too after a
-//! moment, and follows the first that accepts it. A distant node, which needs three round trips for that, is not given up
-//! meanwhile.
+//! A node that hangs accepts connections but never responds, at any of its addresses. So the client tries the next node too after a
+//! moment, and follows the first that accepts it. A distant node, which needs three round trips for that, is not given up meanwhile.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -20,17 +19,17 @@ use super::handshake::{OpenStream, open_stream};
 use crate::config::SUCCESSOR_WAIT;
 use crate::sources::Source;
 
-/// The time that one node gets before the next is tried too.
+/// The delay before the next node is tried in parallel.
 const ALONE_WAIT: Duration = Duration::from_millis(400);
 /// Most nodes that are tried at a time.
 const TRIED_MAX: usize = 8;
-/// The longest pause while there are several nodes to try. One of them leads as soon as they agree.
+/// The longest pause while there are several nodes to try, because one of them may win an election at any time.
 const SEARCH_PAUSE_MAX: Duration = Duration::from_millis(300);
 /// The longest pause while a new leader is expected.
 const SUCCESSOR_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How often a search logs the same failure of the same node.
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// A search that is younger than this logs no node that merely does not lead, because an election takes so long.
+/// For this long a search does not log "not the leader" errors, which are normal during an election.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
 impl StreamClient {
@@ -66,7 +65,7 @@ impl StreamClient {
                 }
                 Some((source, outcome)) = tried.next() => {
                     let error = match outcome {
-                        // This is the excepted node under another address, which stays busy.
+                        // This is the node `except` under another address. Leave that address in `busy`, so that it is not retried.
                         Ok(opened) if except.is_some_and(|except| except.node == Some(opened.node)) => continue,
                         Ok(opened) => return opened,
                         Err(error) => error,
@@ -89,7 +88,7 @@ impl StreamClient {
         }
     }
 
-    /// Records that this node gave no stream. Returns how long to pause.
+    /// Records a failed or lost connection to `upstream`. Returns how long to pause before the next attempt.
     pub(super) fn record_failure(
         &self,
         upstream: &str,

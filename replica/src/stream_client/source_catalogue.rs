@@ -22,19 +22,19 @@ use crate::state::ReplicaState;
 
 /// The scratch folder in the data directory. It is emptied at every start.
 pub(crate) const SCRATCH: &str = "probe";
-/// Time for fetching the catalogue, and again for reading it.
+/// The timeout for fetching the catalogue, and again for reading it.
 const FETCH_WAIT: Duration = Duration::from_secs(120);
 /// Pages of the largest catalogue that is fetched, 256 MiB: they are held in memory.
 const PAGES_MAX: u32 = 1 << 16;
 const CATALOGUE: LocalId = LocalId::CATALOGUE;
 
-/// A source's catalogue, and what else the source showed while it sent it.
+/// A source's catalogue, fetched to decide whether the source may be followed.
 pub(super) struct SourceCatalogue {
     pub(super) catalogue: Catalogue,
     pub(super) position: Position,
-    /// Its changes since the number that was asked for, if both catalogues number them.
+    /// The catalogue's changes since the local catalogue's change number, if both catalogues number their changes.
     pub(super) changes: Option<CatalogueReading>,
-    /// Whether it can continue the disputed database from the position here.
+    /// Whether the source can continue, from the local position, the database whose state an earlier source lacked.
     pub(super) continues: bool,
 }
 
@@ -158,7 +158,7 @@ fn read(
     since: Option<u64>,
 ) -> Result<SourceCatalogue, AnyError> {
     let mut file = Rebuild::begin(directory, CATALOGUE, fetched.position, fetched.page_count)?;
-    // Early pages may be of a larger state.
+    // Pages sent before `ImageBegin` may be of a larger state, so skip those beyond the final size.
     let pages = fetched.pages.iter().flat_map(Pages::iter);
     for (page, image) in pages.filter(|(page, _)| page.0 <= fetched.page_count) {
         file.write(page, image)?;

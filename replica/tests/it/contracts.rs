@@ -1,4 +1,4 @@
-//! How fresh an answer is proved to be, and when a copy is not worth waiting for.
+//! Staleness bounds of reads, and when a replica forwards a read instead of waiting for its copy.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -14,10 +14,10 @@ use crate::world::{
     DB, NEVER, PATIENCE, World, at_least, call, eventually, first_value, ms, unconstrained,
 };
 
-/// A busy machine may add to it. The replica is then right to find the stream late.
+/// The stream's simulated latency. A busy machine may add to it, and the replica then rightly finds the stream late.
 const LATENCY: Duration = ms(250);
 
-/// The number of rows, with a bound on what may be missing.
+/// A request that counts the rows, with a maximum staleness of `bound`.
 fn count(bound: Duration, on_miss: OnMiss) -> Execute {
     Execute {
         freshness: Freshness::MaxStaleness(bound),
@@ -31,7 +31,7 @@ fn insert(world: &World) -> Position {
     world.write("INSERT INTO t(v) VALUES ('x')")
 }
 
-/// A world in which everything takes [`LATENCY`] to reach the replica, which has found that out.
+/// A setup in which each message takes [`LATENCY`] to reach the replica, and the replica has measured that.
 async fn far_world() -> World {
     let mut world = World::without_replica().await;
     world.source.state().latency = LATENCY;
@@ -51,7 +51,7 @@ fn wanting(position: Position) -> Execute {
     at_least("SELECT count(*) FROM t", bookmark)
 }
 
-/// Whether a read is forwarded by the forecast, without any wait. Panics if it ends at once in another way.
+/// Whether a read is forwarded at once because the replica predicts a long wait. Panics on any other immediate outcome.
 fn is_predicted_at_once(world: &World, request: Execute) -> bool {
     let predicted = Ok(Executed::Forward(Why::Predicted));
     let outcome = world.at_once(request);
@@ -103,14 +103,14 @@ async fn stream_that_is_late_by_more_than_a_trip_is_not_waited_for() {
     let world = far_world().await;
     world.source.pause();
     let request = wanting(insert(&world));
-    // A read that has waited for as long as it may is forwarded for another reason.
+    // A read that had waited until its limit would be forwarded with another reason than `Predicted`.
     let outcome = world.execute(request.clone()).await;
     assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
     eventually("forwarded at once", async || {
         is_predicted_at_once(&world, request.clone())
     })
     .await;
-    // What the copy has is read here all the same.
+    // Reads that the local copy can satisfy are still answered locally.
     let here = unconstrained("SELECT count(*) FROM t");
     assert_eq!(world.value(here).await, 0);
     world.source.resume();
@@ -125,7 +125,7 @@ async fn late_stream_is_waited_for_by_what_it_brings_before_an_answer_could_come
     let positions = RefCell::new(Vec::from_iter((0..200).map(|_| insert(&world))));
     let trickle = async {
         loop {
-            // The source stays as far ahead, however long the test takes.
+            // Keep the source the same distance ahead, however long the test takes.
             positions.borrow_mut().push(insert(&world));
             world.source.trickle();
             tokio::time::sleep(ms(20)).await;
@@ -134,7 +134,7 @@ async fn late_stream_is_waited_for_by_what_it_brings_before_an_answer_could_come
     let reads = eventually("far is forwarded, and near is waited for", async || {
         let (reached, _) = world.status(DB).await.expect("a copy");
         let here = positions.borrow().iter().position(|at| *at == reached);
-        // The pace is known after some of them.
+        // The replica needs some transactions to estimate the stream's rate.
         let Some(here) = here.filter(|here| *here >= 10) else {
             return false;
         };
@@ -165,12 +165,12 @@ async fn bound_is_met_here_as_long_as_a_round_trip_allows() {
     assert!(staleness >= LATENCY, "{staleness:?}");
     let strict = count(LATENCY / 4, OnMiss::Forward);
     assert!(is_predicted_at_once(&world, strict));
-    // Plain reads say what they may miss as well.
+    // Reads without a bound report their staleness too.
     let plain = world.answer(unconstrained("SELECT 1")).await;
     assert!(plain.delivered.staleness.is_some());
 }
 
-/// The law itself: an answer within the bound has every write that is older than that.
+/// The core guarantee: an answer includes every write that is older than its staleness bound.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_answer_within_a_bound_misses_an_older_write() {
     let world = World::new().await;
@@ -215,7 +215,7 @@ async fn no_answer_within_a_bound_misses_an_older_write() {
     }
 }
 
-/// The same while the copy comes as an image, which has what was committed when it began.
+/// The staleness bound also holds during an image transfer, although the image lacks the writes since its start.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_answer_within_a_bound_misses_a_write_from_while_an_image_came() {
     let mut world = World::new().await;
@@ -260,7 +260,7 @@ async fn no_answer_within_a_bound_misses_a_write_from_while_an_image_came() {
     eventually("a proof", async || check(2).await.is_some()).await;
 }
 
-/// At the end of its wait, a tenth of its time would be left for that.
+/// If the read opened the copy only after its wait, just a tenth of its time limit would be left.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_that_is_content_with_a_stale_copy_opens_it_while_it_waits() {
     let world = World::new().await;
@@ -283,7 +283,7 @@ async fn read_that_is_content_with_a_stale_copy_opens_it_while_it_waits() {
 async fn cut_off_replica_refuses_a_bound_once_that_time_has_passed() {
     let mut world = World::awake().await;
     let bound = ms(600);
-    // The replica's newest proof is no older than this.
+    // The replica's newest proof of freshness is no older than this.
     let mut proved = Instant::now();
     eventually("a first proof", async || {
         let asked = Instant::now();
@@ -340,7 +340,7 @@ async fn cut_off_replica_refuses_a_bound_once_that_time_has_passed() {
     .await;
 }
 
-/// Heartbeats say that the source lives, not that everything came.
+/// Heartbeats show that the source is alive, not that the replica is up to date.
 #[tokio::test(flavor = "multi_thread")]
 async fn connected_source_that_answers_nothing_proves_nothing() {
     let world = World::awake().await;

@@ -1,4 +1,4 @@
-//! A parent and its child. Each has a scripted leader of its own, and both leaders begin with the same states.
+//! A parent replica and its child. Each has a scripted leader of its own, and both leaders begin with the same states.
 
 use std::future::IntoFuture;
 use std::time::Instant;
@@ -51,7 +51,7 @@ impl Family {
         first_value(&answer).as_u64().filter(|_| is_proved)
     }
 
-    /// Waits until the child claims to be current, and asserts that it then has so many rows.
+    /// Waits until the child claims to be current, and asserts that it then has `rows` rows.
     pub async fn proves(&self, rows: u64) {
         let since = Instant::now();
         eventually("a proof", async || {
@@ -61,7 +61,7 @@ impl Family {
         .await;
     }
 
-    /// Asserts that the child proves nothing new while the leader answers several probes of the parent.
+    /// Asserts that the child gets no newer proof of freshness while the leader answers several probes of the parent.
     pub async fn proves_nothing(&self) {
         let answered = || self.parent.source.state().seen.answered;
         let (since, before) = (Instant::now(), answered());

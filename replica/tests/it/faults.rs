@@ -1,5 +1,4 @@
-//! A source that must not be believed: deposed, garbled, or talking nonsense. The connection ends, and
-//! nothing of what it said is applied.
+//! A faulty source: deposed, or sending corrupt or invalid messages. The replica disconnects, and applies none of them.
 
 use bytes::Bytes;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Term};
@@ -49,7 +48,7 @@ async fn transaction_of_an_older_term_ends_the_connection_unapplied() {
     world.write("INSERT INTO t VALUES (2, 'two')");
     eventually("connected anew", async || world.connections() > hellos).await;
     assert_eq!(world.metric("tidemark_replica_old_terms_total"), 1);
-    // Asked for again under the present term, it is fine.
+    // The replica requests the transaction again, and accepts it under the current term.
     world.caught_up(DB).await;
 }
 
@@ -78,7 +77,7 @@ async fn packed_message_that_is_none_ends_the_connection_and_is_asked_for_again(
     for (n, spoil) in (0..).zip(spoils) {
         let hellos = world.connections();
         world.source.state().spoil = Some(spoil);
-        // The second tells that the first was lost.
+        // The second transaction reveals that the first was lost.
         for value in [2 * n, 2 * n + 1] {
             let insert = format!("INSERT INTO t VALUES ({value}, 'one')");
             world.write(&insert);
@@ -134,8 +133,7 @@ async fn remains_of_an_earlier_image_do_not_get_into_the_next() {
     assert_eq!(world.connections(), 1, "the connection lives");
 }
 
-/// At stake: a proxy that keeps connections alive by pings must not end them; but what only looks like a ping may be a
-/// message, which would be missed.
+/// A proxy's keep-alive pings must not end the connection. But a message that was corrupted into a ping must, or it would be lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn ping_is_answered_and_a_message_that_became_one_ends_the_connection() {
     let world = World::new().await;

@@ -1,4 +1,4 @@
-//! Several nodes might lead: the replica finds the one that does, wherever it was told to begin.
+//! Leader discovery: the replica finds the leader from any configured upstream.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 
 use crate::world::{DB, SILENCE_SLACK, World, eventually};
 
-/// A voter that leads nothing and says who does. Returns its base URL.
+/// Starts a mock follower that rejects all requests and names `leader`. Returns its base URL.
 async fn follower(leader: &str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -22,14 +22,14 @@ async fn follower(leader: &str) -> String {
             while !head.ends_with(b"\r\n\r\n") && stream.read_buf(&mut head).await.unwrap_or(0) > 0
             {
             }
-            // One that has gone is told nothing.
+            // Ignore the error if the client has disconnected.
             let _ = stream.write_all(refusal.as_bytes()).await;
         }
     });
     url
 }
 
-/// A base URL that nobody answers at.
+/// The base URL of a closed port.
 async fn nobody() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
@@ -49,7 +49,7 @@ async fn leader_is_found_through_a_node_that_does_not_lead() {
 async fn listed_nodes_are_tried_until_one_leads() {
     let mut world = World::without_replica().await;
     let (leader, dead) = (world.source.url(), nobody().await);
-    // It still believes in a leader that is gone.
+    // This follower still names a dead leader.
     let mistaken = follower(&dead).await;
     world.upstreams = vec![nobody().await, mistaken, leader.clone()];
     world.start().await;
@@ -61,7 +61,7 @@ async fn listed_nodes_are_tried_until_one_leads() {
     );
 }
 
-/// At stake: a node that hangs takes connections, by whichever address, and the replica looks for its successor.
+/// A hung node still accepts connections at all its addresses. That must not stall the replica's search for its successor.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_takes_connections_and_says_nothing_is_not_waited_for() {
     let mut world = World::without_replica().await;
@@ -76,7 +76,7 @@ async fn node_that_takes_connections_and_says_nothing_is_not_waited_for() {
     assert_eq!(world.node().upstream(), Some(leader));
 }
 
-/// At stake: a new stream begins anew whatever was on its way, and a large transaction might never arrive.
+/// Reconnecting to the same source restarts the transfer in flight, so a large transaction might never arrive.
 #[tokio::test(flavor = "multi_thread")]
 async fn quiet_source_is_not_its_own_successor() {
     let mut world = World::without_replica().await;

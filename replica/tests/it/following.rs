@@ -135,7 +135,7 @@ async fn created_database_appears_and_deleted_one_goes_with_its_files() {
     assert_eq!((list.total, list.databases.len()), (2, 1));
     assert!(world.files_of(other).exists());
 
-    // What a crash left of an earlier deletion goes too.
+    // Files that a crash left from an earlier deletion are removed too.
     let left = world.files_of(other).with_extension("deleted");
     std::fs::create_dir_all(left.join("half")).unwrap();
     world.source.delete(other);
@@ -198,7 +198,7 @@ async fn large_transactions_pass_through_a_queue_smaller_than_they_are() {
 async fn replica_that_was_dropped_lets_go_of_its_files() {
     let mut world = World::new().await;
     drop(world.replica.take());
-    // In the same process: only files that nobody holds any more can be opened.
+    // This restart is in the same process, so it only works if the dropped replica has released its files.
     world.start().await;
     world.write("INSERT INTO t VALUES (1, 'one')");
     world.caught_up(DB).await;
@@ -263,7 +263,7 @@ async fn idle_database_closes_its_files_and_opens_them_for_reads_and_for_the_str
     asleep().await;
     assert!(verify(world.node()).await.unwrap().intact);
     asleep().await;
-    // It still follows after a new connection, without being opened for that.
+    // The closed database is still followed after a reconnect, which does not open it.
     world.source.hang_up();
     world.write("INSERT INTO t VALUES (2, 'two')");
     world.caught_up(DB).await;
@@ -277,7 +277,7 @@ async fn start_opens_no_database_that_was_closed_and_tells_where_it_is() {
     world.caught_up(DB).await;
     world.restart().await;
     world.caught_up(DB).await;
-    // It did not go to sleep: it has not been awake.
+    // The database was never opened, so no sleep is counted.
     assert!(world.files_are_closed(DB));
     assert_eq!(world.metric("tidemark_replica_sleeps_total"), 0);
     assert!(world.source.state().seen.hashes.is_empty());

@@ -1,4 +1,4 @@
-//! Replicas that feed replicas. At stake: a child goes back in time, or claims to be fresher than it is.
+//! Replicas that feed replicas. A child must never return to an older state, or claim to be fresher than it is.
 
 use tidemark_protocol::{Executed, Health, NodeId, Term};
 use tidemark_replication::stream::{Parent, SourceMessage};
@@ -6,7 +6,7 @@ use tidemark_replication::stream::{Parent, SourceMessage};
 use crate::family::{COUNT, Family, ROW, stopped_with_a_row};
 use crate::world::{DB, World, eventually, unconstrained};
 
-/// A scripted source that says that it is a parent.
+/// A scripted source that presents itself as a parent replica.
 async fn scripted_parent() -> World {
     let world = World::without_replica().await;
     world.source.state().parent = Some(Parent {

@@ -1,5 +1,4 @@
-//! Contracts: what a session is promised, what happens when the promise cannot be kept here, and what
-//! belongs to the primary whatever happens.
+//! Read contracts: a session's guarantees, what happens when the replica cannot meet them, and what is always forwarded.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -38,7 +37,7 @@ async fn bookmark_ahead_is_waited_for() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bookmark_missed_follows_the_rule_of_the_request() {
     let mut world = World::without_replica().await;
-    // Then nothing tells how late the stream is.
+    // Without freshness probes the replica cannot predict the stream's lag.
     world.source.state().asks = false;
     world.start().await;
     world.caught_up(DB).await;
@@ -51,7 +50,7 @@ async fn bookmark_missed_follows_the_rule_of_the_request() {
     request.on_miss = OnMiss::Forward;
     let started = Instant::now();
     let behind = Ok(Executed::Forward(Why::Behind));
-    // Time is left to forward it.
+    // The wait ends early enough to leave time for forwarding.
     let outcome = ends_before(ms(800), world.execute(request.clone())).await;
     assert_eq!(outcome, behind);
     let waited = started.elapsed();
@@ -180,7 +179,7 @@ async fn statement_that_fails_at_the_state_asked_for_is_forwarded_unless_nobody_
     .await;
 }
 
-/// A trigger that this copy does not have yet would stay, though its removal was acknowledged.
+/// If the replica answered this no-op itself, a trigger that only the leader has would survive its acknowledged DROP.
 #[tokio::test(flavor = "multi_thread")]
 async fn ddl_that_finds_nothing_to_do_here_is_forwarded() {
     let world = World::new().await;
@@ -190,7 +189,7 @@ async fn ddl_that_finds_nothing_to_do_here_is_forwarded() {
     assert_eq!(outcome, Ok(Executed::Forward(Why::Write)));
 }
 
-/// The primary repeats the first try's answer; here the second try only looks like a faulty statement.
+/// A retried write may fail on the replica because its first try succeeded. The primary returns the first try's answer.
 #[tokio::test(flavor = "multi_thread")]
 async fn statement_that_fails_and_may_be_the_retry_of_a_write_is_forwarded_by_every_rule() {
     let world = World::new().await;
@@ -235,7 +234,7 @@ async fn forged_and_foreign_bookmarks_are_refused_by_name() {
         assert_eq!(failure.kind, FailureKind::BadBookmark);
         assert!(failure.message.contains(&bookmark.to_string()), "{failure}");
     }
-    // Perhaps of a newer database of the same name: the primary decides.
+    // The bookmark may belong to a newer database of the same name, so the primary decides.
     let forwarded = world.execute(at_least("SELECT 1", foreign)).await;
     assert_eq!(forwarded, Ok(Executed::Forward(Why::Bookmark)));
 }
@@ -286,8 +285,7 @@ async fn long_read_leaves_the_thread_it_came_on_and_keeps_its_deadline() {
     assert_eq!(failure.kind, FailureKind::Deadline);
 }
 
-/// A session that reads and is written to by others never goes back, through lost connections and
-/// resynchronisations.
+/// A session's reads are monotonic under other clients' writes, lost connections and resyncs.
 #[tokio::test(flavor = "multi_thread")]
 async fn session_never_goes_back() {
     let world = World::new().await;
@@ -330,7 +328,7 @@ async fn session_never_goes_back() {
                 bookmark = answer.bookmark;
                 answered += 1;
             }
-            // As a real one would: the trip to the primary takes a while.
+            // Simulate the round trip to the primary.
             Executed::Forward(_) => tokio::time::sleep(ms(5)).await,
         }
     }

@@ -1,7 +1,7 @@
 //! Sources that must not be followed: those of another cluster, and those that went back to an older state.
 //!
-//! At stake: the replica may hold the only copy that is left. A source of an earlier version does not introduce itself, and
-//! does not notice what it lacks.
+//! At stake: the replica may hold the only copy that is left. A source of an earlier version does not identify itself in the
+//! handshake, and does not detect that it has lost data.
 
 use tidemark_protocol::{Health, Lists, LocalId, Term};
 
@@ -21,7 +21,7 @@ async fn survivor() -> World {
     world
 }
 
-/// Starts the replica with another source, and returns the one that it had.
+/// Starts the replica with `source`, and returns its previous source.
 async fn meet(world: &mut World, mut source: Source, introduces: bool) -> Source {
     source.state().introduces = introduces;
     source.serve().await;
@@ -161,7 +161,7 @@ async fn catalogue_that_lacks_a_database_without_having_deleted_it_is_refused() 
         assert_refuses(&world, "lacks", "the catalogue").await;
         assert_has_its_row(&world).await;
 
-        // A deletion that the replica has missed is no such thing.
+        // A real deletion that the replica has missed is accepted.
         world.stop().await;
         own.delete(DB);
         own.create(OTHER, "other");

@@ -1,6 +1,6 @@
-//! A database that goes and comes back, as when its replication is switched off and on.
+//! A database that leaves a replica and returns, as when its replication is switched off and on.
 //!
-//! At stake: the files of the copy that goes and of the one that comes have the same name.
+//! The old copy's files and the new copy's files have the same names, and must not be mixed up.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -37,13 +37,13 @@ async fn database_listed_again_while_its_old_copy_is_read_begins_anew_when_that_
     let node = Arc::clone(world.replica.as_ref().unwrap());
     {
         let mut read = pin!(node.execute(sent(endless)));
-        // Polled once, it holds the files.
+        // Poll the read once, so that it holds the files open.
         tokio::select! {
             biased;
             ended = &mut read => panic!("it ended: {ended:?}"),
             () = std::future::ready(()) => {}
         }
-        // Twice: the one in between goes before it was ever opened.
+        // Toggle twice, so that the intermediate copy is removed before it was ever opened.
         for _ in 0..2 {
             set_replicated(&world, false);
             until_listed(&world, false).await;
@@ -65,7 +65,7 @@ async fn database_listed_again_while_its_old_copy_is_read_begins_anew_when_that_
     world.caught_up(DB).await;
     let request = at_least("SELECT count(*) FROM t", world.source.bookmark(DB));
     assert_eq!(world.value(request.clone()).await, 2);
-    // What it has is on disk under its name.
+    // The new copy is on disk under the right name, so it survives a restart.
     drop(node);
     world.restart().await;
     world.source.silence();

@@ -13,7 +13,7 @@ use crate::world::{
     BEHIND_MAX, DB, World, eventually, here_at_least, ms, sent, unconstrained, verify,
 };
 
-/// A database of some hundred pages at both ends.
+/// A source and a replica that both have a database of a few hundred pages.
 async fn grown_world() -> World {
     let world = World::new().await;
     for id in 0..40 {
@@ -77,7 +77,7 @@ async fn copy_that_is_too_old_gets_only_the_pages_that_differ() {
         );
     }
     assert_eq!(world.read("SELECT v FROM t WHERE id = 7").await, "changed");
-    // The stream goes on behind the image.
+    // The stream continues after the image.
     world.write("UPDATE t SET v = 'again' WHERE id = 7");
     assert_eq!(
         world.read_newest("SELECT v FROM t WHERE id = 7").await,
@@ -114,7 +114,7 @@ async fn byte_flipped_on_disk_is_noticed_before_anything_is_served_and_repaired(
     world.source.silence();
     world.start().await;
 
-    // No source: nothing can repair it, so nothing may be read.
+    // Without a source the copy cannot be repaired, so it must serve no read.
     let mut request = unconstrained("SELECT count(*) FROM t");
     request.call.limit = ms(300);
     for (on_miss, at_any_time) in [
@@ -196,7 +196,7 @@ async fn lost_transaction_is_noticed_and_old_content_stays_readable_meanwhile() 
     world.write("UPDATE t SET v = 'lost' WHERE id = 1");
     world.write("UPDATE t SET v = 'next' WHERE id = 2");
     eventually("asked for a resync", async || world.sent_hashes()).await;
-    // Old, intact and of this history: whoever asks for no more gets it.
+    // The copy is stale but intact, so it still serves unconstrained reads.
     assert_eq!(world.read("SELECT count(*) FROM t").await, 40);
     world.source.state().image_pages_max = None;
     world.source.hang_up();
@@ -245,13 +245,13 @@ async fn killed_in_the_middle_of_an_image_it_starts_with_the_old_state_and_is_re
 #[tokio::test(flavor = "multi_thread")]
 async fn image_that_cannot_be_written_is_tried_again_until_it_can() {
     let mut world = grown_world().await;
-    // What follows would keep a database that sleeps from opening as well.
+    // Keep the database open: the obstacle below would also keep it from reopening.
     world.idle_wait = Duration::from_secs(3600);
     world.restart().await;
     world.caught_up(DB).await;
     let count = unconstrained("SELECT count(*) FROM t");
     assert_eq!(world.value(count.clone()).await, 40, "opened by that");
-    // Stands where the new file is to be made.
+    // A directory blocks the path of the image's temporary file.
     let obstacle = world.files_of(DB).join("main.db.part");
     std::fs::create_dir(&obstacle).unwrap();
     world.source.pause();
@@ -282,7 +282,7 @@ async fn long_read_of_the_old_copy_holds_the_exchange_back_and_ends_undisturbed(
             tokio::spawn(async move { node.execute(sent(request)).await })
         })
         .collect();
-    // So many pages make a new file.
+    // Change enough pages that the image is a new file instead of a delta.
     miss(&world, "UPDATE t SET v = iif(id = 1, 'new', lower(v))");
     world.caught_up(DB).await;
     assert!(world.sent_hashes(), "exchanged");
@@ -352,8 +352,8 @@ async fn new_database_that_takes_long_shows_in_the_metrics_only() {
     assert!(is_behind());
 }
 
-/// Files as they lie there at any moment, taken one after the other while they change: worse than what
-/// a crash leaves. Whatever a node makes of them, it never shows a state that never was.
+/// Copies the files one by one while they change, which is worse than any crash. A node that starts on them must never serve a state
+/// that did not exist.
 #[tokio::test(flavor = "multi_thread")]
 async fn files_taken_at_any_moment_never_show_a_state_that_never_was() {
     let mut world = grown_world().await;
@@ -384,7 +384,7 @@ async fn files_taken_at_any_moment_never_show_a_state_that_never_was() {
                     "all rows change together"
                 );
             }
-            // Its content is no known state, or there is no catalogue: it says so.
+            // If the content matches no known state, or the catalogue is missing, the replica forwards or fails.
             Ok(Executed::Forward(_)) => {}
             Err(failure) => assert_eq!(failure.kind, FailureKind::Damaged, "{failure}"),
         }

@@ -1,4 +1,4 @@
-//! The source: what a primary does towards a replica, in a form that a test can steer.
+//! A mock of the primary's side of the replication stream, which a test can control.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -51,43 +51,42 @@ pub struct State {
     next_connection: u64,
     key: BookmarkKey,
     pub term: Term,
-    /// Whether it says in the handshake who it is. Earlier versions do not.
+    /// Whether the source identifies itself in the handshake. Earlier versions do not.
     pub introduces: bool,
-    /// With this it says that it is a parent.
+    /// If set, the source presents itself as a parent replica.
     pub parent: Option<Parent>,
     /// Whether committed transactions are shipped.
     pub shipping: bool,
-    /// Whether it gives signs of life: heartbeats, and answers to questions.
+    /// Whether the source sends heartbeats and answers freshness probes.
     pub beating: bool,
-    /// Whether questions are understood. Answers come behind what is shipped, as from a real source.
+    /// Whether freshness probes are supported. Their answers follow the shipped transactions, as at a real source.
     pub asks: bool,
-    /// How long everything is on its way to the replica.
+    /// The delay of every message to the replica.
     pub latency: Duration,
-    /// Pages of an image after which nothing more comes.
+    /// If set, each image stalls after this many pages.
     pub image_pages_max: Option<usize>,
-    /// Whether images stay on their way: all but their beginnings. Questions are answered meanwhile, as by a real
-    /// source.
+    /// Whether images are held back after their first message. Freshness probes are still answered, as by a real source.
     pub holding_images: bool,
-    /// What the next transaction message becomes on its way.
+    /// A fault to inject into the next transaction message.
     pub tamper: Option<Tamper>,
-    /// What the next packed message becomes on its way.
+    /// A fault to inject into the next compressed message.
     pub spoil: Option<Spoil>,
-    /// What a ping holds that goes out with each heartbeat, as from a proxy on the way.
+    /// The payload of a WebSocket ping to send with each heartbeat, as a proxy might.
     pub ping: Option<Bytes>,
-    /// What was seen.
+    /// A record of the messages received from the replica.
     pub seen: Seen,
 }
 
-/// Damage to a packed message.
+/// A fault in a compressed message.
 #[derive(Clone, Copy, Debug)]
 pub enum Spoil {
-    /// A byte of what is packed flips, before the envelope gets its checksum.
+    /// A compressed byte is flipped before the envelope's checksum is computed.
     Flip,
-    /// It is lost, and those behind it refer to it.
+    /// The message is dropped, although later ones depend on it.
     Lose,
-    /// It is packed twice.
+    /// The message is compressed twice.
     Nest,
-    /// It says that it has fewer bytes than it has.
+    /// The declared uncompressed length is too small.
     Shorten,
 }
 
@@ -96,11 +95,11 @@ pub enum Spoil {
 pub enum Tamper {
     /// A byte flips.
     Flip,
-    /// It comes with this term.
+    /// The message carries this term.
     Term(Term),
-    /// It is lost.
+    /// The message is dropped.
     Lose,
-    /// Its pages are not what its checksum says, though it is well-formed.
+    /// The message is well-formed, but its pages do not match its checksum.
     OtherContent,
 }
 
@@ -113,7 +112,7 @@ pub struct Seen {
     pub pages_sent: usize,
     pub applied: HashMap<LocalId, Position>,
     pub echoes: usize,
-    /// Questions that were answered.
+    /// Number of freshness probes answered.
     pub answered: usize,
     pub pongs: usize,
 }
@@ -126,12 +125,12 @@ struct Origin {
 
 struct Connection {
     out: mpsc::UnboundedSender<(Instant, Bytes)>,
-    /// The newest question.
+    /// The stamp of the newest freshness probe.
     asked: Option<u64>,
     /// Per database followed: the next transaction of the history to ship.
     following: HashMap<LocalId, usize>,
     hashes: HashMap<LocalId, Vec<u64>>,
-    /// What is left of images, and the next transaction to ship behind it.
+    /// For each held image: its database, its unsent messages, and the next transaction to ship after it.
     held: Vec<(LocalId, Vec<Bytes>, usize)>,
     end: CancellationToken,
 }
@@ -208,7 +207,7 @@ impl Source {
             });
         let started = Instant::now();
         let listener = loop {
-            // The one before may not have let go of the port yet.
+            // The previous listener may not have released the port yet.
             match TcpListener::bind(address).await {
                 Ok(listener) => break listener,
                 Err(error) => assert!(started.elapsed() < PATIENCE, "{error}"),
@@ -221,7 +220,7 @@ impl Source {
         self.serving = Some((address, stop));
     }
 
-    /// Listens no more and ends all connections.
+    /// Stops listening and closes all connections.
     pub fn silence(&mut self) {
         if let Some((_, stop)) = &self.serving {
             stop.cancel();
@@ -365,7 +364,7 @@ impl Source {
         self.state().shipping = false;
     }
 
-    /// Forgets all transactions: copies that are behind can only be continued from their pages.
+    /// Discards all stored transactions, so that a copy that is behind needs an image.
     pub fn forget(&self) {
         let mut state = self.state();
         for origin in state.databases.values_mut() {
@@ -377,12 +376,12 @@ impl Source {
         }
     }
 
-    /// Forgets the transactions of one database, which no replica follows yet.
+    /// Discards the transactions of one database, which no replica follows yet.
     pub fn forget_of(&self, id: LocalId) {
         self.state().databases.get_mut(&id).unwrap().history.clear();
     }
 
-    /// The database file with everything in it.
+    /// Checkpoints the database, and returns the bytes of its file.
     pub fn file(&self, id: LocalId) -> Vec<u8> {
         let mut state = self.state();
         let origin = state.databases.get_mut(&id).unwrap();
@@ -435,7 +434,7 @@ impl State {
         }
     }
 
-    /// Ships at most so many transactions of each database.
+    /// Ships at most `count` transactions of each database.
     fn ship_up_to(&mut self, count: usize) {
         let State {
             databases,
@@ -567,7 +566,7 @@ impl State {
     }
 }
 
-/// Where the history goes on after a position, if it does.
+/// The index in the history of the transaction after `position`, or `None` if the history cannot continue from there.
 fn next_after(origin: &Origin, position: Option<Position>) -> Option<usize> {
     let position = position?;
     if origin.owner.position() == Some(position) {
@@ -619,7 +618,7 @@ async fn accept(listener: TcpListener, state: Arc<Mutex<State>>, stop: Cancellat
     }
 }
 
-/// Messages from so many bytes on go out packed, to a replica that wants it.
+/// Messages of at least this size are compressed, if the replica supports that.
 const PACKED_BYTES_MIN: usize = 256;
 
 fn packed(packer: &mut Packer, message: &Bytes, spoil: Option<Spoil>) -> Option<Bytes> {
@@ -757,7 +756,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
     state.lock().connections.remove(&number);
 }
 
-/// Copies the files of a node as they lie there, as a crash would leave them.
+/// Copies a node's files in their current state, as a crash would leave them.
 pub fn copy_tree(from: &DiskPath, to: &DiskPath) {
     std::fs::create_dir_all(to).unwrap();
     for from in from.list().unwrap() {
@@ -765,7 +764,7 @@ pub fn copy_tree(from: &DiskPath, to: &DiskPath) {
         if from.is_dir() {
             copy_tree(&from, &to);
         } else if let Err(error) = std::fs::copy(&from, &to) {
-            // The node runs, and may have renamed it.
+            // The running node may have renamed the file.
             assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{to:?}");
         }
     }

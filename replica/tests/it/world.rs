@@ -1,4 +1,4 @@
-//! A source, a replica that follows it, and what a test asks of them.
+//! The test fixture: a mock source, a replica that follows it, and helpers.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use tidemark_replica::{Replica, ReplicaConfig};
 
 use crate::source::{SECRET, Source};
 
-/// Long enough for a slow machine; nothing that works takes as long.
+/// Timeout for anything that must happen. Long enough for a slow machine.
 pub const PATIENCE: Duration = Duration::from_secs(15);
 /// Longer than any test runs.
 pub const NEVER: Duration = Duration::from_secs(3600);
-/// Silence that the replica bears besides three heartbeats.
+/// How long the replica tolerates a silent source, on top of three heartbeat intervals.
 pub const SILENCE_SLACK: Duration = Duration::from_millis(1500);
-/// The database most tests use.
+/// How long the replica may lag before it reports that it is behind.
 pub const BEHIND_MAX: Duration = Duration::from_millis(500);
 
 pub const DB: LocalId = LocalId::from_bytes([0xd1; 16]);
@@ -39,9 +39,9 @@ pub struct World {
     pub replica: Option<Arc<Replica>>,
     pub registry: Registry,
     pub directory: DiskPath,
-    /// Short: databases close and open all the time.
+    /// Idle time before a database closes. Short by default, so that databases close and reopen often.
     pub idle_wait: Duration,
-    /// Where the replica looks for its source. Empty: at the source alone.
+    /// The replica's upstream URLs. If empty, the source's URL is used.
     pub upstreams: Vec<String>,
     pub parents: Vec<String>,
     temporary: Vec<TempDir>,
@@ -136,7 +136,7 @@ impl World {
         self.replica = Some(replica);
     }
 
-    /// Keeps a directory for as long as this.
+    /// Keeps a temporary directory until this fixture is dropped.
     pub fn keep(&mut self, directory: TempDir) {
         self.temporary.push(directory);
     }
@@ -158,7 +158,7 @@ impl World {
         self.directory.join("databases").join(id.to_string())
     }
 
-    /// Where the replica says a database stands, and whether it is damaged.
+    /// The position that the replica reports for a database, and its damage, if any.
     pub async fn status(&self, id: LocalId) -> Option<(Position, Option<String>)> {
         let status = self.node().status().await;
         let found = status
@@ -205,7 +205,7 @@ impl World {
         self.metric(&metric)
     }
 
-    /// Counts the reads whose wait for the copy has ended in this way.
+    /// Counts the reads whose wait for the copy has ended with `outcome`.
     pub fn waits(&self, outcome: &str) -> u64 {
         self.metric(&format!(
             "tidemark_replica_waits_total{{outcome=\"{outcome}\"}}"
@@ -238,7 +238,7 @@ impl World {
             .any(|entry| std::fs::read_link(entry.path()).is_ok_and(|to| to == *main))
     }
 
-    /// A metric with this start of a line, zero if there is none.
+    /// The value of the metric whose line begins with `start`, or zero if there is none.
     pub fn metric(&self, start: &str) -> u64 {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry).unwrap();
@@ -299,7 +299,7 @@ pub async fn ends_before<T>(time: Duration, work: impl Future<Output = T>) -> T 
     tokio::select! {
         biased;
         outcome = &mut work => outcome,
-        // The block makes this time begin after that of `work`.
+        // The async block starts this timer after the timers of `work`.
         () = async { tokio::time::sleep(time).await } => {
             let outcome = work.now_or_never();
             outcome.unwrap_or_else(|| panic!("it still waits after {time:?}"))
@@ -343,7 +343,7 @@ pub fn at_least(sql: &str, bookmark: Bookmark) -> Execute {
     request(sql, ReadContract::Bookmark(bookmark))
 }
 
-/// Like [`at_least`], but never forwarded. On a busy machine the stream may be late, and then waiting looks longer than the trip.
+/// Like [`at_least`], but never forwarded. On a busy machine the stream may be late, which would make the replica forward.
 pub fn here_at_least(sql: &str, bookmark: Bookmark) -> Execute {
     Execute {
         on_miss: OnMiss::Error,
@@ -359,7 +359,7 @@ pub fn call(limit: Duration) -> Call {
     Deadline::after(limit).call(Rights::ALL, None)
 }
 
-/// Begins the time of a request now. A test may have made it long before, or have changed its limit.
+/// Restarts a request's deadline from now. A test may have built the request long before, or changed its limit.
 pub fn sent(mut execute: Execute) -> Execute {
     execute.call.expires = call(execute.call.limit).expires;
     execute

@@ -1,4 +1,4 @@
-//! What every answer and every write pays for its forms: bookmarks, rows as JSON, transaction records.
+//! The encoding costs of every response and write: bookmarks, rows as JSON, transaction records.
 //!
 //!     cargo bench --profile dist -p tidemark-bench --bench codecs
 
@@ -41,7 +41,7 @@ fn bookmarks(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// An answer of so many rows of an id, a price and a note.
+/// Renders a response of `rows` rows, each with an id, a price and a note.
 fn answer(rows: i64, served_by: &ServedBy) -> usize {
     let bounds = AnswerBounds::default();
     let mut renderer = Renderer::new(RowShape::Objects, ValueForm::D1, bounds, served_by);
@@ -75,7 +75,7 @@ fn rows(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A transaction of so many pages, every byte of which is something.
+/// Builds a transaction record of `pages` pages that contain no zero bytes.
 fn transaction(pages: u32) -> Transaction {
     let mut builder = TransactionBuilder::new();
     for page in 1..=pages {

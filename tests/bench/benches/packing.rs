@@ -1,5 +1,5 @@
-//! What packing a page costs that has changed a little, and unpacking it: one of as many as are sent in turn. Within
-//! the window it was sent before; of 4000 it is forgotten by the time that it comes again.
+//! The cost of compressing and decompressing slightly changed pages, sent round-robin. With few pages, the previous version is still
+//! in the compression window; with 4000 it is not.
 //!
 //!     cargo bench --profile dist -p tidemark-bench --bench packing
 
@@ -9,7 +9,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use tidemark_net::{Packer, Unpacker};
 
 const PAGE_BYTES: usize = 4096;
-/// Pages that change in turn.
+/// The number of distinct pages in each run.
 const PAGES: [usize; 3] = [16, 400, 4000];
 
 /// Pages like those of a table of text and numbers.

@@ -18,7 +18,7 @@ const DATABASE: LocalId = LocalId::from_bytes([7; 16]);
 const ROWS: i64 = 10_000;
 /// Transactions between two checkpoints, so that the WAL stays as large as on a node.
 const CHECKPOINT_EVERY: u64 = 1000;
-/// Transactions that are applied together, as a replica does that is behind.
+/// The number of transactions applied in one batch, as on a lagging replica.
 const MERGED: usize = 100;
 
 /// A database with a table of [`ROWS`] rows, in a directory of its own.
@@ -47,7 +47,7 @@ impl Node {
         }
     }
 
-    /// One that has the rows, and the transactions that made it.
+    /// Returns a filled database, and the transactions that filled it.
     fn filled() -> (Self, Vec<Transaction>) {
         let mut node = Self::blank();
         let fill = format!(
@@ -95,7 +95,7 @@ impl Node {
         self.execute("UPDATE item SET value = value + 1 WHERE id = ?", vec![row])
     }
 
-    /// Flushes what the overlay has.
+    /// Applies all transactions in the overlay.
     fn apply_pending(&mut self) {
         let tip = self.owner.tip().expect("written to");
         self.owner

@@ -1,4 +1,4 @@
-//! Whether replicas have what the primary has, looked at without a look at every answer's form.
+//! Checks whether replicas have caught up with the primary, without validating each response's format.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,11 +6,10 @@ use std::time::Duration;
 use tidemark_protocol::{DatabaseId, Position};
 use tidemark_tests::{Cluster, Node};
 
-/// Time between two looks.
+/// The time between two polls.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Waits until every replica has all databases at the positions of the primary, or but for so many transactions of
-/// each.
+/// Waits until every replica is at most `but_for` transactions behind the primary in each database.
 pub(crate) async fn agreed(cluster: &Cluster, but_for: u64, limit: Duration) -> anyhow::Result<()> {
     let agreed = async {
         while !cluster_agrees(cluster, but_for).await {

@@ -1,6 +1,6 @@
-//! Everything, one after the other, as tables, as JSON and as a plot.
+//! Runs all benchmarks in sequence, and writes tables, JSON and a plot.
 //!
-//! Each benchmark is a process of its own: none finds the memory of the one before.
+//! Each benchmark runs in its own process, so none inherits the previous one's heap.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::plot::{self, Series};
 
-/// What is run, as words of this program's command line.
+/// The command-line arguments of each benchmark.
 const RUNS: [&[&str]; 24] = [
     &["http"],
     &["steady"],
@@ -38,10 +38,10 @@ const RUNS: [&[&str]; 24] = [
     &["apps"],
 ];
 
-/// Connections of the rows that are drawn.
+/// Only results with this number of connections are plotted.
 const DRAWN_CONNECTIONS: u64 = 64;
 
-/// Runs all of them, or those whose name contains `only`. The plot has the rates over HTTP beside what bounds them.
+/// Runs the benchmarks whose name contains `only`. The plot compares the HTTP request rates with their baselines.
 pub(crate) fn run(only: &str, file: Option<&Path>, plot: Option<&Path>) -> anyhow::Result<()> {
     let mut results = Vec::new();
     for words in RUNS.into_iter().filter(|words| words[0].contains(only)) {
@@ -142,7 +142,7 @@ impl Tables {
     }
 }
 
-/// A number where it is one.
+/// Converts a table cell to a JSON number if possible, otherwise to a string.
 fn value(cell: &str) -> Value {
     cell.parse::<f64>()
         .map_or_else(|_| Value::from(cell), Value::from)

@@ -1,5 +1,5 @@
-//! What the disk allows: a closed loop of writers whose records are as long as the log's for an update. They are written over
-//! old bytes and made durable in groups, by the log's rules (`docs/internals/decisions/0004-log-flush.md`), and nothing else is done.
+//! The disk's baseline: a closed loop of writers whose records are as long as the log's for an update. They are written over old
+//! bytes and made durable in groups, by the log's rules (`docs/internals/decisions/0004-log-flush.md`), and nothing else is done.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -15,14 +15,14 @@ use crate::load::Round;
 
 /// Size at which the log closes a segment.
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// The log's pause after a flush of several entries: from this length on,
+/// The log pauses after a flush of several entries that took at least this long.
 const LINGER_FROM: Duration = Duration::from_micros(400);
-/// as a part of it,
+/// The pause is the flush's duration divided by this.
 const LINGER_SHARE: u32 = 8;
-/// and at most.
+/// The longest pause after a flush.
 const LINGER_MAX: Duration = Duration::from_micros(250);
 
-/// One who appends, to be told when it is durable.
+/// Notifies a writer when its record is durable.
 type Waiter = oneshot::Sender<()>;
 
 /// Appends records of `bytes` to a file in `directory` by `writers` at a time, for `duration`.

@@ -1,4 +1,4 @@
-//! What end users cost a node: named reads, sockets whose tokens renew, and one user who takes all that they can.
+//! What end users cost a node: named reads, sockets whose tokens renew, and one abusive user.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -231,7 +231,7 @@ fn script(scale: u64) -> String {
     )
 }
 
-/// The rounds of one server, and their bytes.
+/// One server's results per round, and its total transactions and bytes written.
 #[derive(Default)]
 struct Totals {
     rounds: Vec<[f64; 4]>,

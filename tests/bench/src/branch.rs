@@ -1,4 +1,4 @@
-//! A branch of a large database until its first write, beside a copy of its file.
+//! The time until a branch of a large database accepts its first write, compared with copying the file.
 
 use std::path::Path;
 use std::process::Command;
@@ -69,8 +69,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     table.end()
 }
 
-/// Makes a branch that must have this mark. Returns the seconds until its first query, until its first write, and of the
-/// copies; and the fewest and most bytes that a voter wrote until all were quiet.
+/// Creates a branch and checks its marker rows. Returns the seconds until its first query, until its first write, and for the file
+/// copies; then the fewest and most bytes that a voter wrote until all were idle.
 async fn round(
     cell: &Cell,
     large: &Large,
@@ -113,7 +113,7 @@ async fn round(
     Ok([read, write, copy, bytes[0], bytes[bytes.len() - 1]])
 }
 
-/// Returns the seconds until `folder` has so many durable copies of a file.
+/// Returns the seconds until `folder` has `count` durable copies of a file.
 fn copy(file: &Path, folder: &Path, count: usize) -> anyhow::Result<f64> {
     rustix::fs::sync();
     let begun = Instant::now();

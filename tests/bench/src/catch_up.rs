@@ -1,4 +1,4 @@
-//! How fast a replica that was away comes up to the primary.
+//! How fast a restarted replica catches up with the primary.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -18,21 +18,21 @@ use crate::server::{cpu_seconds, node_program};
 const ROWS: u64 = 50_000;
 /// Connections that write while the replica is away.
 const WRITERS: u64 = 64;
-/// Longest that a replica may take.
+/// The timeout for the replica to catch up.
 const DEADLINE: Duration = Duration::from_secs(120);
-/// How often it is looked where the replica stands.
+/// The time between two polls of the replica's position.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// What lies between the replica and its primary, and how the stream is compressed.
+/// The bandwidth and compression of the link between the replica and its primary.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Way<'a> {
-    /// Megabits per second; 0 for as many as loopback takes.
+    /// Megabits per second; 0 means unlimited.
     pub(crate) megabits: u64,
-    /// As `--replication-compression` has it.
+    /// The value of `--replication-compression`.
     pub(crate) compression: &'a str,
 }
 
-/// The same on each way, in one table.
+/// Runs the benchmark over each link, and prints one table.
 pub(crate) async fn run(
     transactions: &[u64],
     rounds: usize,
@@ -48,7 +48,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Stops the replica, commits so many transactions, starts it again and looks when it has them.
+/// Stops the replica, commits the transactions, restarts the replica and times its catch-up.
 async fn on(way: Way<'_>, transactions: &[u64], rounds: usize) -> anyhow::Result<()> {
     let mut place = Place::near("WEUR");
     place.link.bytes_per_second = NonZeroU64::new(way.megabits * 1_000_000 / 8);
@@ -79,7 +79,7 @@ async fn on(way: Way<'_>, transactions: &[u64], rounds: usize) -> anyhow::Result
             let (first, last) = follow(&cluster, there).await?;
             let took = last - first;
             let as_pages = figure(&cluster, "images").await? > images;
-            // What arrives as pages is seen all at once.
+            // A resync by pages becomes visible all at once, so it has no rate.
             let (how, ms, rate) = if as_pages {
                 ("pages that differ", "-".to_owned(), "-".to_owned())
             } else {
@@ -108,7 +108,7 @@ async fn on(way: Way<'_>, transactions: &[u64], rounds: usize) -> anyhow::Result
     Ok(())
 }
 
-/// Commits so many transactions of one row each.
+/// Commits `count` transactions of one row each.
 async fn write(cluster: &Cluster, count: u64) -> anyhow::Result<()> {
     let each = count / WRITERS;
     let update: Request = Arc::new(|number: u64| {
@@ -152,7 +152,7 @@ async fn position(client: &Client) -> anyhow::Result<Position> {
     Ok(one.expect("the database is there").position)
 }
 
-/// When the replica was seen to have moved, and when it had everything.
+/// Polls the replica. Returns when its position began to advance, and when it had caught up.
 async fn follow(cluster: &Cluster, there: Position) -> anyhow::Result<(Instant, Instant)> {
     let replica = Cluster::client(&cluster.replicas[0]);
     let until = Instant::now() + DEADLINE;
@@ -174,7 +174,7 @@ async fn follow(cluster: &Cluster, there: Position) -> anyhow::Result<(Instant, 
     anyhow::bail!("the replica is not there after {DEADLINE:?}")
 }
 
-/// One of the primary's figures about replicas.
+/// Reads one of the primary's replication counters.
 async fn figure(cluster: &Cluster, name: &str) -> anyhow::Result<f64> {
     let api = cluster.primary.api();
     let figure = api

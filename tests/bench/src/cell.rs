@@ -1,4 +1,4 @@
-//! Durable updates on cells of several sizes: what it costs that a majority has each on disk.
+//! Durable updates on cells of several sizes: the cost of flushing each update on a majority.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::median::median;
 use crate::server::{cpu_seconds, node_program, written_bytes};
 
 pub(crate) const ROWS: u64 = 50_000;
-/// Figures of a round, in the order of the table's columns.
+/// The number of measurements per round, one for each table column.
 const FIGURES: usize = 10;
 
 pub(crate) async fn run(
@@ -41,7 +41,7 @@ pub(crate) async fn run(
     for &connections in connections {
         let mut figures: Vec<Vec<[f64; FIGURES]>> = vec![Vec::new(); cells.len()];
         for _ in 0..rounds {
-            // One round of each, in turn, so that a noisy minute touches all alike.
+            // Interleave the rounds, so that background noise affects all cells equally.
             for (cell, figures) in cells.iter().zip(&mut figures) {
                 figures.push(round(cell, connections, duration).await?);
             }
@@ -139,7 +139,7 @@ async fn round(
     ])
 }
 
-/// What a voter has spent since its start.
+/// A voter's resource usage since its start.
 pub(crate) struct Account {
     cpu_seconds: f64,
     log_fsyncs: f64,

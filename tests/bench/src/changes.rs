@@ -1,4 +1,4 @@
-//! Streams of changes, live queries and reads by GET, each beside its aim. Every part has nodes of its own.
+//! Change streams, live queries and GET reads, each compared with its target. Every part starts its own nodes.
 
 mod live;
 mod stream;
@@ -159,7 +159,7 @@ async fn filled(program: &str, rows: u64) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// Returns the median, the 99th percentile and the number of some times.
+/// Formats the median, the 99th percentile and the count of `times`.
 fn percentiles(mut times: Vec<Duration>) -> anyhow::Result<String> {
     anyhow::ensure!(!times.is_empty(), "no change arrived");
     times.sort_unstable();

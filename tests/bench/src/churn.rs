@@ -1,4 +1,4 @@
-//! Databases, branches and streams come and go for hours, while the amount of data stays the same. What a node holds must too.
+//! Creates and deletes databases, branches and streams for hours, at a constant data size. Resource usage must not grow.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ const ROWS: u64 = 100;
 /// A round is due this often. It creates a database and a branch, deletes two earlier ones, and opens and closes two streams.
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 const UPDATES_PER_ROUND: u64 = 20;
-/// A database that comes and goes lives for so many rounds.
+/// The number of rounds after which a temporary database is deleted.
 const ROUNDS_KEPT: u64 = 30;
 /// With the defaults, the history would grow for a month, and under this light load the log for over an hour.
 const FLAGS: [&str; 4] = ["--history", "10min", "--checkpoint-every", "64MiB"];
@@ -136,7 +136,7 @@ fn held(node: &Node) -> anyhow::Result<[f64; 4]> {
     ])
 }
 
-/// Files that vanish meanwhile count as empty.
+/// Returns the disk usage under `path`. Files that are deleted during the scan count as empty.
 fn disk_bytes(path: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();

@@ -14,11 +14,11 @@ use crate::server::{cpu_seconds, node_program, resident_mib};
 
 /// Requests at a time while databases are made and filled.
 const AT_ONCE: usize = 16;
-/// Longer than a node takes to close what nobody uses: see `idle-wait`.
+/// Longer than a node takes to close idle databases: see `idle-wait`.
 const CLOSED_WAIT: Duration = Duration::from_secs(40);
-/// How long it is looked what a node does that has nothing to do.
+/// How long an idle node is measured.
 const IDLE_MEASURED: Duration = Duration::from_secs(5);
-/// Longest that a replica may take.
+/// The timeout for the replica to catch up.
 const SETTLED_WAIT: Duration = Duration::from_secs(300);
 /// Clients that keep the active databases active.
 const READERS: usize = 8;
@@ -132,7 +132,7 @@ async fn get(node: &Node, path: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// First queries of databases that nobody has asked for, while others are in use.
+/// Times the first query of cold databases, while others are in use.
 async fn ask(
     node: &Node,
     databases: usize,
@@ -155,7 +155,7 @@ async fn ask(
             })
         })
         .collect();
-    // From the end: nobody has asked for those.
+    // Start from the end: the last databases are still cold.
     for n in (databases - cold..databases).rev() {
         timed(&mut first, read(&client, n)).await?;
         timed(&mut warm, read(&client, n)).await?;
@@ -169,7 +169,7 @@ async fn ask(
     Ok(())
 }
 
-/// What a process takes.
+/// The memory usage of a process.
 struct Footprint {
     resident_mib: f64,
     databases: usize,
@@ -177,7 +177,7 @@ struct Footprint {
 }
 
 impl Footprint {
-    /// Measures and shows it.
+    /// Measures and prints the node's memory and file handles.
     fn of(node: &Node, what: &str, databases: usize) -> anyhow::Result<Self> {
         let pid = node.pid();
         let resident_mib = resident_mib(pid)?;
@@ -190,14 +190,14 @@ impl Footprint {
         })
     }
 
-    /// Shows what each database takes beyond what the node took without.
+    /// Prints the memory per database, relative to the empty node.
     fn beyond(&self, empty: &Self) {
         let each = (self.resident_mib - empty.resident_mib) * 1024.0 / self.databases as f64;
         println!("| {}, per database | {each:.1} KiB |", self.what);
     }
 }
 
-/// Milliseconds until it is ready.
+/// Starts the node, and returns the milliseconds until it is ready.
 async fn started(node: &mut Node) -> f64 {
     let start = Instant::now();
     node.start();
@@ -219,7 +219,7 @@ async fn read(client: &Client, n: usize) -> Result<(), tidemark_client::Error> {
     Ok(())
 }
 
-/// Does it for each, several at a time. Gives the time for all.
+/// Runs `work` for each number in `range`, several at a time. Returns the total time.
 async fn each(
     range: std::ops::Range<usize>,
     work: impl AsyncFn(usize) -> Result<(), tidemark_client::Error>,

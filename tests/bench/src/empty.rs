@@ -1,4 +1,4 @@
-//! The handler to compare with: parses nothing, knows nothing, returns the bytes that it was given at its start.
+//! The baseline HTTP handler: it parses nothing, and returns fixed bytes.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ pub(crate) struct Syncing {
     bytes: usize,
 }
 
-/// Serves what comes on standard input on a free port of loopback, and prints the address.
+/// Serves the bytes from standard input on a free loopback port, and prints the address.
 pub(crate) async fn serve(syncing: Syncing) -> anyhow::Result<()> {
     let mut answer = Vec::new();
     std::io::stdin().read_to_end(&mut answer)?;

@@ -1,4 +1,4 @@
-//! What a data key costs: the same work at a voter without one and at a voter with one.
+//! The cost of encryption at rest: the same workload on voters with and without a data key.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::server::{cpu_seconds, node_program};
 
 /// These rows fit into a connection's cache.
 const CACHED_ROWS: u64 = 20_000;
-/// These take 200 MB, so nearly each read gets its page from the kernel.
+/// This many rows take 200 MB, so nearly every read misses the connection's cache.
 const ROWS: u64 = 1_000_000;
 
 fn request(database: &'static str, sql: &'static str, rows: u64) -> Request {
@@ -23,7 +23,7 @@ fn request(database: &'static str, sql: &'static str, rows: u64) -> Request {
     })
 }
 
-/// Returns the seconds that the one transaction took which filled it.
+/// Creates a database and fills it in one transaction. Returns that transaction's duration in seconds.
 async fn fill(cluster: &Cluster, name: &str, rows: u64, bytes: u32) -> anyhow::Result<f64> {
     let client = Cluster::client(&cluster.primary);
     client.create_database(name).await?;

@@ -1,5 +1,4 @@
-//! One node, asked in D1's way and in libSQL's: point reads over HTTP and by WebSocket, and transactions that stay open while
-//! the client thinks.
+//! Compares D1's API with libSQL's on one node: point reads over HTTP and WebSocket, and interactive transactions.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use crate::server::{cpu_seconds, node_program};
 const ROWS: u64 = 50_000;
 const READ: &str = "SELECT id, value FROM item WHERE id = ?";
 
-/// A row of the table for each number of connections.
+/// The workloads. Each gets one result row per connection count.
 const LINES: [&str; 5] = [
     "point read, D1's /query",
     "point read, libSQL's /v2/pipeline",
@@ -64,7 +63,7 @@ pub(crate) async fn run(
     for &connections in connections {
         let mut figures: [Vec<[f64; 4]>; LINES.len()] = Default::default();
         for _ in 0..rounds {
-            // One round of each, in turn, so that a noisy minute touches all alike.
+            // Interleave the rounds, so that background noise affects all workloads equally.
             for (line, figures) in figures.iter_mut().enumerate() {
                 let before = cpu_seconds(pid)?;
                 let round: Round = match line {
@@ -103,7 +102,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// The database of one who writes.
+/// The name of a writer's own database.
 fn own(number: u64) -> String {
     format!("own{number}")
 }
@@ -112,7 +111,7 @@ fn row(number: u64) -> u64 {
     1 + number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % ROWS
 }
 
-/// As text, like all requests here: the generator shares its cores with the node.
+/// Formats a Hrana statement by hand to save CPU: the load generator shares its cores with the node.
 fn statement(sql: &str, argument: u64) -> String {
     format!(
         r#"{{"sql":"{sql}","args":[{{"type":"integer","value":"{argument}"}}],"want_rows":true}}"#
@@ -175,7 +174,7 @@ impl Socket {
         Ok(self.stream.write_all(&self.buffer).await?)
     }
 
-    /// The next frame, which must tell of no error.
+    /// Reads the next frame, and fails if it reports an error.
     async fn receive(&mut self) -> anyhow::Result<()> {
         let mut head = [0; 2];
         self.stream.read_exact(&mut head).await?;

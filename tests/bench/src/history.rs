@@ -1,5 +1,4 @@
-//! What history costs, and what it gives back: durable updates with it and without it, bytes kept, and the time until a
-//! large database is there again.
+//! Measures history: durable updates with and without it, the archive's size, and the time to restore a large database.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -24,7 +23,7 @@ use crate::server::{cpu_seconds, node_program, resident_mib};
 const ROWS: u64 = 50_000;
 const CONNECTIONS: u64 = 64;
 const ORDERS: u64 = 10_000;
-/// What is committed is in the history after this time.
+/// A committed transaction reaches the archive within this time.
 pub(crate) const KEPT_WITHIN: Duration = Duration::from_secs(15);
 /// Longest that a restore takes.
 const RESTORE_WAIT: Duration = Duration::from_secs(120);
@@ -71,7 +70,7 @@ pub(crate) async fn run(
     for connections in [1, 16, CONNECTIONS] {
         let mut figures: [Vec<[f64; 4]>; 2] = Default::default();
         for _ in 0..rounds {
-            // One round of each, in turn, so that a noisy minute touches both alike.
+            // Interleave the rounds, so that background noise affects both nodes equally.
             for ((_, cluster), figures) in clusters.iter().zip(&mut figures) {
                 let (address, pid) = (cluster.primary.address(), cluster.primary.pid());
                 let before = cpu_seconds(pid)?;
@@ -165,7 +164,7 @@ async fn kept_bytes(folder: &Path) -> anyhow::Result<u64> {
     bytes_of(folder)
 }
 
-/// Writes the newest state that is kept.
+/// Restores the newest archived state into `to`.
 async fn restore(program: &str, folder: &Path, to: &Path) -> anyhow::Result<()> {
     let restore = Command::new(program)
         .args(["recover", "--database", NAME])
@@ -182,7 +181,7 @@ async fn restore(program: &str, folder: &Path, to: &Path) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Of all files below.
+/// The total size of all files under `folder`.
 fn bytes_of(folder: &Path) -> anyhow::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(folder)? {

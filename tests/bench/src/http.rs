@@ -1,5 +1,5 @@
-//! Reads and durable writes over HTTP, each beside what bounds it: a handler that returns bytes from memory, and
-//! writes to the same disk. And beside PostgreSQL, where that is installed, and another build of Tidemark.
+//! Reads and durable writes over HTTP, compared with baselines: a handler that returns bytes from memory, raw writes to the same
+//! disk, PostgreSQL if installed, and another build of Tidemark.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -108,7 +108,7 @@ pub(crate) async fn run(
         only_syncs("a handler that only syncs an update's page", &syncs_page),
         only_syncs("a handler that only syncs an update's row", &syncs_row),
     ];
-    // Of another primary: it would follow the updates.
+    // The replica gets its own primary, or it would replicate the update workloads.
     let followed = filled(&node_program()?, &[Place::near("WEUR")]).await?;
     agreed(&followed, 0, FOLLOWED_WITHIN).await?;
     let newest = answer(followed.primary.address(), &read).await?;
@@ -191,7 +191,7 @@ pub(crate) async fn run(
             ),
         ]);
     }
-    // What the others are measured against stays.
+    // Keep the selected workloads and their baselines.
     let wanted = |line: &Line| line.name.contains(only);
     let kept: Vec<_> = lines
         .iter()
@@ -200,7 +200,7 @@ pub(crate) async fn run(
         .collect();
     lines.retain(|line| kept.contains(&Some(line.name)));
 
-    // What others left unwritten, a build for example, would hold up the disk in some round.
+    // Flush other programs' dirty pages, such as a build's, which would otherwise stall the disk in some round.
     rustix::fs::sync();
     println!(
         "| workload | connections | requests/s | p50 us | p99 us | server CPU us/request | beside | requests/s of that | CPU of that |"
@@ -211,7 +211,7 @@ pub(crate) async fn run(
         let lines: Vec<_> = lines.iter().filter(fits).collect();
         let mut figures: Vec<Vec<[f64; 4]>> = vec![Vec::new(); lines.len()];
         for _ in 0..rounds {
-            // One round of each, in turn, so that a noisy minute touches all alike.
+            // Interleave the rounds, so that background noise affects all workloads equally.
             for (line, figures) in lines.iter().zip(&mut figures) {
                 figures.push(line.load.round(connections, duration).await?);
             }
@@ -250,13 +250,13 @@ async fn filled(program: &str, replicas: &[Place]) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// A row of the table for each number of connections.
+/// A workload. It gets one result row per connection count.
 struct Line {
     name: &'static str,
-    /// The line that bounds it.
+    /// The name of this workload's baseline.
     beside: Option<&'static str>,
     load: Load,
-    /// It is left out above this.
+    /// The workload is skipped at higher connection counts.
     connections_max: u64,
 }
 
@@ -318,7 +318,7 @@ impl Load {
     }
 }
 
-/// What the node answers to such a request, of which all answers are about as long.
+/// Fetches a sample response to `request`. All its responses have about the same length.
 async fn answer(node: SocketAddr, request: &Request) -> anyhow::Result<reqwest::Response> {
     let request = request(ROWS / 2);
     let body = request.windows(4).position(|bytes| bytes == b"\r\n\r\n");

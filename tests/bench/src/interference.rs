@@ -1,7 +1,7 @@
-//! Point reads while the same node has much else to do.
+//! Point reads while the same node is busy with other work.
 //!
-//! An empty handler in a process of its own is asked at the same time, and as often. It shares nothing with the node but the
-//! machine, so its latency is what the kernel's scheduler and the host alone account for.
+//! An empty handler in a process of its own gets requests at the same time and rate. It shares nothing with the node but the machine,
+//! so its latency is what the kernel's scheduler and the host alone account for.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ const ROWS: u64 = 50_000;
 const READERS: u32 = 16;
 /// Bytes of one import's rows. A transaction has at most 256 MiB.
 const IMPORT_BYTES: u64 = 100 << 20;
-/// How long it is looked whether the replica has everything.
+/// The timeout of one check whether the replica has caught up.
 const LOOK: Duration = Duration::from_millis(500);
 /// Bytes of a row of an import.
 const ROW_BYTES: u64 = 1000;
@@ -80,7 +80,7 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
             work.push(tokio::spawn(updates(client.clone())));
         }
         if matches!(beside, Beside::Bootstrap | Beside::All) {
-            // Of everything there is: with what was imported.
+            // Bootstrap the replica from scratch, including the imported data.
             cluster.replicas[0].stop().await;
             cluster.replicas[0].lose_disk();
             cluster.replicas[0].start();
@@ -90,7 +90,7 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
             let name = format!("import_{beside:?}").to_lowercase();
             tokio::spawn(import(client.clone(), name, import_mb << 20))
         });
-        // As long as the longest of them takes.
+        // Keep reading until all background work has finished.
         loop {
             let parts = tokio::try_join!(read(address), read(empty.address))?;
             add(&mut round, parts.0);
@@ -143,7 +143,7 @@ fn add(round: &mut Option<Round>, part: Round) {
     }
 }
 
-/// Updates that make the database's WAL grow, as many as it takes.
+/// Sends updates that grow the database's WAL, until cancelled.
 async fn updates(client: Client) -> anyhow::Result<()> {
     let database = client.database("quick");
     for n in 0.. {
@@ -158,7 +158,7 @@ async fn updates(client: Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes so many bytes of rows into a new database, in transactions of [`IMPORT_BYTES`].
+/// Writes `bytes` of rows into a new database, in transactions of [`IMPORT_BYTES`].
 async fn import(client: Client, name: String, bytes: u64) -> anyhow::Result<Duration> {
     let start = Instant::now();
     client.create_database(&name).await?;

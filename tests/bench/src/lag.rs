@@ -1,4 +1,4 @@
-//! How late a replica is, and what a node costs to start and to keep.
+//! Replication lag, and a node's start time and memory.
 
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,7 @@ pub(crate) async fn run(writes: usize, delay: Duration, pause: Duration) -> anyh
                 .await?;
             let committed = Instant::now();
             let mark = writer.bookmark().expect("a write gives a bookmark");
-            // Answers as soon as the replica has it: the wait is inside.
+            // The replica holds this read until it has applied the write.
             near.session(SessionStart::Bookmark(mark))
                 .prepare("SELECT v FROM t WHERE id = 1")
                 .raw()

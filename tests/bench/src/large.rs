@@ -20,20 +20,20 @@ const ROW_BYTES: u64 = 1024;
 const FILL_ROWS: usize = 16_384;
 /// The time between two polls.
 const POLL: Duration = Duration::from_millis(2);
-/// A node that writes less than this is quiet.
+/// A node that writes fewer bytes than this counts as idle.
 const QUIET_BYTES: f64 = 1e6;
 
 /// The database. Its first, middle and last row are *marked* with one number, by which answers are checked.
 pub(crate) struct Large {
     pub(crate) client: Client,
     pub(crate) database: Database,
-    /// Its `main.db` at the leader.
+    /// The path of `main.db` on the leader.
     pub(crate) file: PathBuf,
     rows: u64,
 }
 
 impl Large {
-    /// Creates and fills it. The mark is 0.
+    /// Creates and fills the database. The mark is 0.
     pub(crate) async fn fill(leader: &Node, bytes: u64) -> anyhow::Result<Self> {
         let client = patient_client(leader)?;
         let uuid = client.create_database(NAME).await?.uuid;
@@ -102,7 +102,7 @@ impl Large {
     }
 }
 
-/// A client that waits long for an answer, and adds little to it by pauses between its tries.
+/// A client with a long deadline and a short retry backoff.
 pub(crate) fn patient_client(node: &Node) -> anyhow::Result<Client> {
     let builder = Client::builder(node.url()).deadline(Duration::from_secs(120));
     Ok(builder.backoff(POLL, 2 * POLL).build()?)
@@ -116,7 +116,7 @@ pub(crate) async fn position(client: &Client, name: &str) -> anyhow::Result<Opti
         .map(|one| one.position))
 }
 
-/// Waits until the node of `follower` has a database where the leader has it.
+/// Waits until the follower's copy of a database has reached the leader's position.
 pub(crate) async fn caught_up(
     leader: &Client,
     follower: &Client,

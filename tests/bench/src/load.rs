@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 /// Makes the bytes of the n-th request of a connection.
 pub(crate) type Request = Arc<dyn Fn(u64) -> Vec<u8> + Send + Sync>;
 
-/// What one round gave.
+/// The results of one round.
 pub(crate) struct Round {
     pub(crate) requests: u64,
     pub(crate) elapsed: Duration,
@@ -43,7 +43,7 @@ pub(crate) async fn run(
     .await
 }
 
-/// The same on the connections of `connector`.
+/// Like `run`, but connects through `connector`.
 pub(crate) async fn run_by(
     connector: Arc<dyn Connector>,
     address: Address,
@@ -61,13 +61,13 @@ pub(crate) async fn run_by(
     repeat((0..connections).map(client), duration).await
 }
 
-/// Whoever does the same again and again.
+/// A client that repeats one operation.
 pub(crate) trait Client: Send + 'static {
-    /// Once, and until it is answered.
+    /// Performs the operation once, and waits for the response.
     fn once(&mut self, number: u64) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
-/// Has all of them at work for `duration`.
+/// Runs all clients concurrently for `duration`.
 pub(crate) async fn repeat<C: Client>(
     clients: impl Iterator<Item = C>,
     duration: Duration,
@@ -101,7 +101,7 @@ pub(crate) async fn repeat<C: Client>(
     })
 }
 
-/// A connection that is kept, made with the first request.
+/// A keep-alive connection, opened by the first request.
 struct Http {
     connector: Arc<dyn Connector>,
     address: Address,

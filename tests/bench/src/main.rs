@@ -1,4 +1,4 @@
-//! Measures Tidemark beside what bounds it, in one run, on one machine.
+//! Measures Tidemark against its baselines, in one run, on one machine.
 //!
 //! ```text
 //! cargo build --release -p tidemark-cli -p tidemark-bench
@@ -59,7 +59,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-/// As in the program that is measured: the handlers beside it have no other.
+/// The allocator of `tidemark`, so that the baseline handlers use the same one.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -1,4 +1,4 @@
-//! The middle one of several rounds.
+//! The median of several rounds.
 
 /// The median of one figure over all rounds.
 pub(crate) fn median<const N: usize>(rounds: &[[f64; N]], figure: usize) -> f64 {

@@ -23,9 +23,9 @@ use crate::table::Table;
 const READS_PER_SECOND: u32 = 200;
 const WRITES_PER_SECOND: u32 = 100;
 const ROWS: u64 = 2000;
-/// The noise has reached its full strength by then.
+/// The time for the noisy tenant to reach its full load.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// The noisy tenant has the name that [`Subscribers`] asks for.
+/// The noisy tenant's database. [`Subscribers`] requires this name.
 const NOISY: &str = "bench";
 const NUMBERS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)";
 
@@ -226,7 +226,7 @@ impl Noise {
 }
 
 impl Noisy<'_> {
-    /// Works for at least so long, and returns how often it did its work in a second.
+    /// Runs the load for at least `duration`. Returns operations per second.
     async fn work(mut self, duration: Duration) -> anyhow::Result<f64> {
         let (node, began) = (self.node, Instant::now());
         let sql = async |sql: &str, params: &[u64]| ask(node, NOISY, sql, params).await;

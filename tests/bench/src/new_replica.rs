@@ -11,9 +11,9 @@ use tidemark_tests::{Cluster, Place, wait};
 use crate::large::{Large, NAME, caught_up, patient_client, position};
 use crate::server::node_program;
 
-/// The replica follows once it has what the leader had this long before.
+/// The replica counts as caught up once its lag is at most this.
 const LAG_MAX: Duration = Duration::from_millis(500);
-/// The most writes that wait for their answers.
+/// The limit on writes in flight.
 const WRITES_MAX: usize = 64;
 
 #[derive(clap::Args)]

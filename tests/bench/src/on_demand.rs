@@ -1,4 +1,4 @@
-//! A replica with `--copies asked`: how soon it answers by itself, its memory, and many databases on a small disk.
+//! A replica with `--copies asked`: how soon it serves reads locally, its memory, and many databases on a small disk.
 
 use std::ops::Range;
 use std::path::Path;
@@ -177,7 +177,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Reads and checks a database. Returns whether the replica answered by itself.
+    /// Reads and checks a database. Returns whether the replica served the read locally.
     async fn read(&self, number: usize) -> anyhow::Result<bool> {
         let path = Api::path(&format!("{}/query", name(number)));
         let request = self

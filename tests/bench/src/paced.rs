@@ -1,4 +1,4 @@
-//! How late a replica is at a fixed rate of writes, and what reading one's own write through it costs.
+//! Replication lag at a fixed write rate, and the latency of read-your-writes through a replica.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const ROWS: u64 = 1000;
 const READ: &str = "SELECT v FROM t WHERE id = ?";
 const WRITE: &str = "UPDATE t SET v = v + 1 WHERE id = ?";
 
-/// Writes leave when they are due. The replica is asked with each one's bookmark as soon as it was answered.
+/// Sends writes at fixed rates. As soon as a write returns, reads from the replica with its bookmark.
 pub(crate) async fn lag(
     rates: &[u32],
     duration: Duration,
@@ -63,7 +63,7 @@ pub(crate) async fn lag(
     Ok(())
 }
 
-/// Time of a write, and from its answer until the replica shows it.
+/// Returns a write's latency, and the time from its response until it is visible on the replica.
 async fn write_and_see(
     database: Database,
     near: Database,
@@ -75,7 +75,7 @@ async fn write_and_see(
     writer.prepare(WRITE).bind(row).run().await?;
     let committed = Instant::now();
     let mark = writer.bookmark().expect("a write gives a bookmark");
-    // Answers as soon as the replica has it: the wait is inside.
+    // The replica holds this read until it has applied the write.
     let reader = near.session(SessionStart::Bookmark(mark));
     reader.prepare(READ).bind(row).raw().await?;
     Ok((committed - sent, committed.elapsed()))
@@ -125,7 +125,7 @@ pub(crate) async fn own_writes(
     Ok(())
 }
 
-/// A primary and a replica at that distance, and the database as each has it.
+/// Starts a primary and a replica with a one-way `delay`. Returns a handle to the database on each.
 async fn start(delay: Duration) -> anyhow::Result<(Cluster, Database, Database)> {
     let cluster = Cluster::start(&node_program()?, &[Place::at("WEUR", delay)]).await;
     let primary: Client = Cluster::client(&cluster.primary);

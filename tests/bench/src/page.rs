@@ -1,4 +1,4 @@
-//! Figures in pages of `docs/`: what stands between two marks is made by this program, the rest by people.
+//! Writes results into pages of `docs/`. The text between two markers is generated; the rest is written by hand.
 
 use std::path::Path;
 

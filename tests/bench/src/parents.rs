@@ -57,7 +57,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             Vec::new(),
         ),
     ];
-    // One round of each, in turn, so that a noisy minute touches all alike.
+    // Interleave the rounds, so that background noise affects all topologies equally.
     for _ in 0..args.rounds.get() {
         for (place, _, rounds) in &mut lines {
             arrange(&mut cluster, children, *place).await;

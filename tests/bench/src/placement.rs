@@ -12,7 +12,7 @@ use crate::server::node_program;
 const NAME: &str = "shop";
 const INSERT: &str = "INSERT INTO t DEFAULT VALUES";
 const WRITERS: usize = 64;
-/// What a writer rests between two writes.
+/// A writer's pause between two writes.
 const REST: Duration = Duration::from_millis(50);
 /// A move is listed if a writer waits this much longer than a round trip.
 const LATE: Duration = Duration::from_millis(100);

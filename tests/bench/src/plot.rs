@@ -1,4 +1,4 @@
-//! Plots of the figures, as SVG: a text that tells its changes apart and reads well at any size.
+//! Plots the results as SVG, which gives readable diffs and scales to any size.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ const SIZE: (u32, u32) = (900, 480);
 const FONT: &str = "sans-serif";
 const INK: RGBColor = RGBColor(0x22, 0x33, 0x3b);
 const GRID: RGBColor = RGBColor(0xe3, 0xe8, 0xea);
-/// Told apart by people who do not see all colours: Okabe and Ito's.
+/// Okabe and Ito's palette, which is safe for colour-blind readers.
 const COLOURS: [RGBColor; 6] = [
     RGBColor(0x00, 0x72, 0xb2),
     RGBColor(0x56, 0xb4, 0xe9),
@@ -19,10 +19,10 @@ const COLOURS: [RGBColor; 6] = [
     RGBColor(0xcc, 0x79, 0xa7),
 ];
 
-/// One figure of every group.
+/// A data series, with one value for each group of bars.
 pub(crate) struct Series {
     pub(crate) name: &'static str,
-    /// Which of the group's bars it is a part of. Parts of one bar stand on each other, the first at the bottom.
+    /// The index of this series' bar in each group. Series of the same bar are stacked, the first at the bottom.
     pub(crate) bar: usize,
     /// In the order of the groups.
     pub(crate) values: Vec<f64>,

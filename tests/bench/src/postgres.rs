@@ -1,7 +1,6 @@
-//! PostgreSQL as its package brings it, loaded by its own `pgbench` with prepared statements.
+//! The packaged PostgreSQL, under load from `pgbench` with prepared statements.
 //!
-//! It runs with the settings that it comes with, on the disk of the nodes. As root, which it refuses to run as, it gets
-//! the user that the package made for it.
+//! It uses its default settings and the nodes' disk. It refuses to run as root, so root runs it as the package's user.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -19,7 +18,7 @@ use crate::server::cpu_of_all;
 const VERSIONS: &str = "/usr/lib/postgresql";
 /// The user that the package makes.
 const USER: &str = "postgres";
-/// One in so many transactions is measured: more would cost the generator much.
+/// The fraction of transactions whose latency is logged. Logging more would slow down `pgbench`.
 const SAMPLED: &str = "0.1";
 const START_WAIT: Duration = Duration::from_secs(30);
 
@@ -32,20 +31,20 @@ pub(crate) enum By {
     Tcp,
 }
 
-/// A server of its own, stopped when dropped.
+/// A private PostgreSQL server, stopped when dropped.
 pub(crate) struct Postgres {
     home: TempDir,
     programs: PathBuf,
     port: String,
     process: Child,
-    /// Of the server, whose children do the work.
+    /// The server's main process, whose children do the work.
     pid: u32,
     /// How `pgbench` sends statements.
     protocol: &'static str,
 }
 
 impl Postgres {
-    /// Starts one with the table of [`crate::cell::fill`]. `None`: it is not installed.
+    /// Starts a server with the table of [`crate::cell::fill`]. Returns `None` if PostgreSQL is not installed.
     pub(crate) fn start(rows: u64) -> anyhow::Result<Option<Self>> {
         let Some(server) = Self::empty(&[])? else {
             return Ok(None);
@@ -58,7 +57,7 @@ impl Postgres {
         Ok(Some(server))
     }
 
-    /// Starts one without tables. Each of the `settings` is `name=value`. `None`: it is not installed.
+    /// Starts a server without tables. Each setting is `name=value`. Returns `None` if PostgreSQL is not installed.
     pub(crate) fn empty(settings: &[&str]) -> anyhow::Result<Option<Self>> {
         let versions = std::fs::read_dir(VERSIONS).into_iter().flatten();
         let versions = versions.filter_map(|version| Some(version.ok()?.path().join("bin")));
@@ -174,13 +173,13 @@ impl Postgres {
             .arg("-h")
             .arg(host)
             .args(["-p", &self.port, "-U", USER]);
-        // Not as an argument: to pgbench, `-d` asks for a line of debugging for each step.
+        // The database is not passed with `-d`, which turns on debug output in pgbench.
         command.env("PGDATABASE", "postgres");
         command
     }
 
-    /// Has `connections` run this transaction of `pgbench` again and again, for whole seconds. Requests per second, p50
-    /// and p99 in microseconds, and the server's CPU microseconds per request.
+    /// Runs a `pgbench` transaction in a loop on each connection, for whole seconds. Returns requests per second, p50 and p99 in
+    /// microseconds, and the server's CPU microseconds per request.
     pub(crate) fn round(
         &self,
         by: By,
@@ -230,7 +229,7 @@ impl Drop for Postgres {
     }
 }
 
-/// What single transactions took: the third word of each line.
+/// Reads the transaction latencies from `pgbench`'s logs: the third field of each line.
 fn times(folder: &Path) -> anyhow::Result<Vec<f64>> {
     let mut micros = Vec::new();
     for file in std::fs::read_dir(folder)? {

@@ -1,8 +1,8 @@
 //! An open-loop load generator: requests are due at fixed times, whether or not those before them were answered.
 //!
-//! A request that has to wait for its connection, because the server has not answered the one before, counts from
-//! when it was due: a server that stands still for a second does not get away with one slow answer. One that leaves
-//! late because the generator's timer fired late counts from when it left: that is not the server's fault.
+//! A request that has to wait for its connection, because the server has not answered the one before, counts from when it was due:
+//! this avoids coordinated omission. A request that leaves late because the generator's timer fired late counts from when it left:
+//! that is not the server's fault.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use crate::load::{Request, Round, read_answer};
 
-/// Sends `per_second` requests to `address` over so many `connections` for `duration`. Any answer but 200 is an error.
+/// Sends `per_second` requests to `address` over `connections` for `duration`. Any answer but 200 is an error.
 pub(crate) async fn run(
     address: SocketAddr,
     connections: u32,

@@ -1,4 +1,4 @@
-//! What a global limit costs in each region, and what limiters that count by themselves would let through.
+//! The latency of a global rate limit in each region, and how many requests independent limiters would admit.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -15,9 +15,9 @@ use crate::world;
 const REQUESTS: u32 = 100;
 const WINDOW: Duration = Duration::from_secs(60);
 const DATABASE: &str = "rate-limits";
-/// What one key asks for in a rush, all its callers together.
+/// The total number of requests for one key in a burst.
 const RUSH: usize = 240;
-/// Callers of a rush, over all regions or in one.
+/// The number of concurrent callers in a burst, over all regions or in one.
 const CALLERS: usize = 12;
 
 /// Measures, prints the tables, and writes them into `page`.
@@ -35,11 +35,11 @@ pub(crate) async fn run(takes: usize, page: &Path) -> anyhow::Result<()> {
     for (region, limiter) in regions.iter().zip(&limiters) {
         let mut times = Histogram::<u64>::new(3)?;
         for number in 0..=takes {
-            // Of a few keys, so that the windows are as full as they may be.
+            // Use only a few keys, so that their windows fill up.
             let key = format!("{} {}", region.name, number % 4);
             let begun = Instant::now();
             limiter.take(&key).await?;
-            // The first one makes the connection.
+            // Skip the first request, which opens the connection.
             if number > 0 {
                 times.record(u64::try_from(begun.elapsed().as_micros())?)?;
             }
@@ -84,7 +84,7 @@ pub(crate) async fn run(takes: usize, page: &Path) -> anyhow::Result<()> {
     page::put(page, "admitted", &out)
 }
 
-/// How many of a rush are let in within one window.
+/// Sends a burst of requests. Returns how many are admitted within one window.
 async fn rush(limiters: &[Limiter], key: &'static str) -> anyhow::Result<usize> {
     let begun = Instant::now();
     let mut callers = JoinSet::new();
@@ -108,7 +108,7 @@ async fn rush(limiters: &[Limiter], key: &'static str) -> anyhow::Result<usize> 
     Ok(admitted)
 }
 
-/// The same with a limiter in each region that knows of no other.
+/// Returns how many requests of a burst are admitted by an independent limiter in each region.
 fn local_rush(regions: usize, places: usize) -> usize {
     let mut limiters: Vec<_> = (0..regions).map(|_| Local::of(places)).collect();
     (0..RUSH)
@@ -116,7 +116,7 @@ fn local_rush(regions: usize, places: usize) -> usize {
         .count()
 }
 
-/// Exact for itself: when each of the newest requests was.
+/// An in-memory sliding-window limiter. It stores the times of its latest requests.
 struct Local {
     places: usize,
     taken: VecDeque<Instant>,

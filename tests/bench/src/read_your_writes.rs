@@ -1,4 +1,4 @@
-//! What it takes to write and to read it again, per region: through the region's replica, and without one.
+//! The latency of a write and a read that sees it, per region: through the region's replica, and without one.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -31,7 +31,7 @@ pub(crate) async fn run(pairs: usize, docs: &Path) -> anyhow::Result<()> {
     cluster.settled(wait::SOON).await;
 
     let names: Vec<_> = regions.iter().map(|region| region.name).collect();
-    // All at once, as customers are. What they wait for is the way.
+    // Measure all regions concurrently. The network delay dominates their latency.
     let measured: Vec<_> = regions
         .into_iter()
         .map(|region| tokio::spawn(measure(region, pairs)))
@@ -63,7 +63,7 @@ pub(crate) async fn run(pairs: usize, docs: &Path) -> anyhow::Result<()> {
     )
 }
 
-/// One region.
+/// The results of one region.
 struct Line {
     name: &'static str,
     round_trip_ms: f64,
@@ -71,15 +71,15 @@ struct Line {
     far: Figures,
 }
 
-/// Microseconds, by one way of asking.
+/// Latencies in microseconds, either through the replica or directly to the primary.
 struct Figures {
     /// A write.
     write: Histogram<u64>,
-    /// The read behind it, with its bookmark.
+    /// The read that follows the write, with its bookmark.
     read: Histogram<u64>,
-    /// Both.
+    /// The write and the read together.
     both: Histogram<u64>,
-    /// A read that asks for nothing.
+    /// A read without a bookmark.
     plain: Histogram<u64>,
 }
 
@@ -117,7 +117,7 @@ async fn measure(region: Region, pairs: usize) -> anyhow::Result<Line> {
     for session in &ways {
         pair(session, name, &mut Figures::new()?).await?; // makes the connections
     }
-    // In turn, so that a noisy second touches both alike.
+    // Interleave the two routes, so that background noise affects both equally.
     for _ in 0..pairs {
         pair(&ways[0], name, &mut line.near).await?;
         pair(&ways[1], name, &mut line.far).await?;
@@ -188,7 +188,7 @@ fn table(lines: &[Line]) -> String {
     out
 }
 
-/// A figure, or nothing where there is none to have: the primary's region has no replica.
+/// Formats a quantile, or a dash if it does not apply: the primary's region has no replica.
 fn cell(histogram: &Histogram<u64>, quantile: f64, there: bool) -> String {
     if there {
         format!("{:.1}", ms(histogram, quantile))

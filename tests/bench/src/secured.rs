@@ -1,6 +1,6 @@
-//! What it costs to be fit for strangers: point reads over TLS and by a signed token, beside the same without.
+//! The cost of security: point reads with and without TLS and signed tokens.
 //!
-//! Connections are kept for a round, whose handshakes are in it: less than a hundredth of the CPU at the default length.
+//! Connections last for one round, which includes their handshakes: less than 1% of the CPU time at the default length.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::server::{cpu_seconds, node_program};
 
 const ROWS: u64 = 50_000;
 const PATH: &str = "/client/v4/accounts/bench/d1/database/bench/query";
-/// Of the node's file.
+/// The static token that the node is configured with.
 const TOKEN: &str = "token-of-the-benchmark";
 
-/// A row of the table for each number of connections.
+/// A configuration to measure. It gets one result row per connection count.
 struct Line {
     name: &'static str,
     connector: Arc<dyn Connector>,
@@ -42,7 +42,7 @@ pub(crate) async fn run(
     std::fs::write(&keys, key.public_pem())?;
     let [certificate, private, keys] =
         [authority.certificate(), authority.key(), keys].map(|path| path.display().to_string());
-    // Both on one port: the node takes plain HTTP from its own machine.
+    // TLS and plain HTTP share one port: the node accepts plain HTTP from its own machine.
     let words = [
         ["--tls-cert", &certificate],
         ["--tls-key", &private],
@@ -80,7 +80,7 @@ pub(crate) async fn run(
         tls,
         request: read(token),
     };
-    // The first is what the others are compared with.
+    // The first line is the baseline.
     let lines = [
         line("plain HTTP, token of the file", &plain, false, TOKEN),
         line("TLS, token of the file", &tls, true, TOKEN),
@@ -94,7 +94,7 @@ pub(crate) async fn run(
     for &connections in connections {
         let mut figures: [Vec<[f64; 4]>; 4] = Default::default();
         for _ in 0..rounds {
-            // One round of each, in turn, so that a noisy minute touches all alike.
+            // Interleave the rounds, so that background noise affects all configurations equally.
             for (line, figures) in lines.iter().zip(&mut figures) {
                 let address = Address {
                     tls: line.tls,

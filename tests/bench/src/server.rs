@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// A process that serves, killed when dropped.
+/// The process of the baseline HTTP handler, killed when dropped.
 pub(crate) struct Empty {
     process: Child,
     pub(crate) address: SocketAddr,
@@ -17,7 +17,7 @@ impl Empty {
         Self::start_with(answer, &[])
     }
 
-    /// The same, but it first makes a record of `bytes` durable in `directory`.
+    /// Like `start`, but the handler syncs a record of `bytes` in `directory` before each response.
     pub(crate) fn syncing(answer: &[u8], directory: &Path, bytes: usize) -> anyhow::Result<Self> {
         let (directory, bytes) = (directory.to_string_lossy(), bytes.to_string());
         Self::start_with(answer, &["--directory", &directory, "--bytes", &bytes])
@@ -51,7 +51,7 @@ impl Drop for Empty {
     }
 }
 
-/// The program as users have it, which was built beside this one.
+/// The path of the `tidemark` binary next to this executable.
 pub(crate) fn node_program() -> anyhow::Result<String> {
     let path: PathBuf = std::env::current_exe()?.with_file_name("tidemark");
     anyhow::ensure!(
@@ -68,17 +68,17 @@ pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
     Ok(own)
 }
 
-/// The same together with its children, those that have ended included.
+/// CPU seconds of a process and its children, including those that have exited.
 pub(crate) fn cpu_of_all(pid: u32) -> anyhow::Result<f64> {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
     let children = children.split_whitespace();
-    // One may end meanwhile.
+    // A child may exit before its time is read.
     let running = children.filter_map(|child| cpu_seconds(child.parse().ok()?).ok());
     let [own, ended] = cpu(pid)?;
     Ok(own + ended + running.sum::<f64>())
 }
 
-/// Of a process, and of its children that have ended.
+/// Returns the CPU seconds of a process, and those of its exited children.
 fn cpu(pid: u32) -> anyhow::Result<[f64; 2]> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // Fields after the name in parentheses: from the 12th on utime, stime, cutime and cstime, in ticks of 10 ms.
@@ -124,7 +124,7 @@ pub(crate) fn resident_mib(pid: u32) -> anyhow::Result<f64> {
     Ok(status_figure(pid, "VmRSS")? / 1024.0)
 }
 
-/// Returns a figure of the kernel's status of a process. Sizes are in KiB.
+/// Returns a field of `/proc/PID/status`. Sizes are in KiB.
 pub(crate) fn status_figure(pid: u32, name: &str) -> anyhow::Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix(name));

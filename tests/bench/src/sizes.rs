@@ -16,7 +16,7 @@ use crate::table::Table;
 const RECENT_WRITES: usize = 1000;
 /// The longest that an idle database may stay open.
 const SLEEP_WAIT: Duration = Duration::from_secs(15);
-/// The work that filling left is over after this time without writes.
+/// Background work after the initial fill counts as finished after this time without disk writes.
 const QUIET: Duration = Duration::from_secs(5);
 
 const LINES: [(&str, Work); 7] = [
@@ -105,7 +105,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 struct Bench {
     cluster: Cluster,
     large: Large,
-    /// The mark that was set last.
+    /// The value last written to the three marker rows.
     mark: u64,
 }
 
@@ -145,7 +145,7 @@ impl Bench {
         }
     }
 
-    /// Changes the three rows. Returns the state before that.
+    /// Updates the three marker rows. Returns the previous state.
     async fn next_mark(&mut self) -> anyhow::Result<Past> {
         let before = self.large.client.current_bookmark(NAME).await?;
         self.mark += 1;
@@ -162,7 +162,7 @@ impl Bench {
             .await
     }
 
-    /// Restores a state that has this mark. Also returns the state before that.
+    /// Restores `to`, and checks that its marker rows have `mark`. Also returns the state before the restore.
     async fn restore(&self, to: Past, mark: u64) -> anyhow::Result<(Figures, Past)> {
         let meter = Meter::of(&self.cluster.primary)?;
         let restored = self.large.client.restore_database(NAME, to).await?;
@@ -218,7 +218,7 @@ impl Bench {
         figures
     }
 
-    /// This line comes last, because the node keeps its short idle time.
+    /// Measures reopening an idle database. It must run last, because it leaves the node with a short idle timeout.
     async fn wake(&mut self) -> anyhow::Result<Figures> {
         let variables = &mut self.cluster.primary.variables;
         if variables.is_empty() {

@@ -204,7 +204,7 @@ impl Bench {
             .await
     }
 
-    /// Returns the cells of one line, and adds its rate to `rates`.
+    /// Returns the table cells of one result row, and adds its rate to `rates`.
     async fn compare(
         &self,
         work: Work,

@@ -1,5 +1,5 @@
-//! Durable updates for long enough to have checkpoints and cuts of the log in them, to one database and to many.
-//! The disk by itself comes last, for it may stall too, and so may the whole machine.
+//! Durable updates to one and to many databases, for long enough to include checkpoints and log truncations. The raw disk is measured
+//! last, because the disk or the whole machine may stall too.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,13 +12,13 @@ use crate::http::figures_of;
 use crate::load::{self, Request, Round, post};
 use crate::server::{cpu_seconds, node_program};
 
-/// Of all databases together.
+/// The total number of rows in all databases.
 const ROWS: u64 = 50_000;
 /// What the log writes for one update.
 const UPDATE_BYTES: usize = 4536;
-/// A thread that does not run for so long has stood still: longer than the kernel lets another have its core.
+/// A thread that does not run for this long has stalled: it is longer than a scheduler time slice.
 const STILL_FROM: Duration = Duration::from_millis(5);
-/// How long that is watched for.
+/// How long the machine is monitored for stalls.
 const WATCHED: Duration = Duration::from_secs(5);
 
 /// What to run: a row of the table for each combination, each on a new node.
@@ -47,7 +47,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             for &has_ids in &args.ids {
                 let cluster = filled(databases).await?;
                 let (address, pid) = (cluster.primary.address(), cluster.primary.pid());
-                // What others left unwritten, a build for example, would hold up the disk in the middle of the row.
+                // Flush other programs' dirty pages, such as a build's, which would otherwise stall the disk during the run.
                 rustix::fs::sync();
                 let before = cpu_seconds(pid)?;
                 let round =
@@ -69,7 +69,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     print_standstills().await
 }
 
-/// A host that limits a machine's CPU time stops it when that is used up, and counts the work for its disk too.
+/// Prints stalls of the whole machine. A host pauses a machine whose CPU quota is used up, and counts disk work too.
 async fn print_standstills() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let writes = append::run(directory.path().to_owned(), UPDATE_BYTES, 1, WATCHED);

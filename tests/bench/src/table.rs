@@ -9,7 +9,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Prints the head. Bars separate the `columns`.
+    /// Prints the header. `columns` are separated by `|`.
     pub(crate) fn begin(columns: &str) -> Self {
         println!(
             "| {columns} |\n|{}",
@@ -35,7 +35,7 @@ impl Table {
         cells.is_ok()
     }
 
-    /// Fails if a line did.
+    /// Fails if any line failed.
     pub(crate) fn end(self) -> anyhow::Result<()> {
         anyhow::ensure!(self.failed == 0, "{} of the lines failed", self.failed);
         Ok(())

@@ -64,7 +64,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     table.end()
 }
 
-/// Prints PostgreSQL's line, and returns the cells of ours.
+/// Prints PostgreSQL's result row, and returns the table cells of Tidemark's.
 async fn compare(
     cell: &Cell,
     postgres: Option<&Postgres>,
@@ -113,7 +113,7 @@ async fn sum_of_values(cell: &Cell) -> anyhow::Result<f64> {
     Ok(query.first().await?.unwrap_or_default())
 }
 
-/// The rounds of one server, and their bytes.
+/// One server's results per round, and its total updates and bytes written.
 #[derive(Default)]
 struct Totals {
     rounds: Vec<[f64; 4]>,
@@ -201,7 +201,7 @@ impl Totals {
         Ok(())
     }
 
-    /// The cells that both servers have.
+    /// Formats the table cells that Tidemark and PostgreSQL have in common.
     fn cells(&self) -> String {
         let [rate, p99, cpu] = [0, 2, 3].map(|figure| median(&self.rounds, figure));
         format!(

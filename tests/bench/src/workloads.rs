@@ -18,9 +18,9 @@ const ROWS: u64 = 50_000;
 const LARGE_BYTES: usize = 64 << 10;
 /// Large rows to read from.
 const LARGE_ROWS: u64 = 200;
-/// Databases of the line with many of them.
+/// The number of databases in the many-databases workload.
 const DATABASES: u64 = 1000;
-/// One in so many requests of a session writes.
+/// One in this many requests of a session is a write.
 const ONE_WRITES: u64 = 20;
 /// Rows that sessions read and write.
 const SESSION_ROWS: u64 = 1000;
@@ -140,7 +140,7 @@ async fn fill(client: &Client, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Spreads what is counted up.
+/// Hashes a counter to a pseudo-random number.
 fn mixed(number: u64) -> u64 {
     number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16
 }
@@ -227,7 +227,7 @@ async fn one_session(
     Ok((reads, writes))
 }
 
-/// Leaders of a cell of three that are killed, one after the other, while clients write.
+/// Repeatedly kills the leader of three voters while clients write.
 pub(crate) async fn failover(times: usize) -> anyhow::Result<()> {
     let layout = Layout {
         voters: 3,
@@ -252,7 +252,7 @@ pub(crate) async fn failover(times: usize) -> anyhow::Result<()> {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let killed = u64::try_from(began.elapsed().as_micros())?;
         cell.voters[leader].kill();
-        // The first that was acknowledged after the kill was sent before it, or is the successor's.
+        // The first write acknowledged after the kill was either sent before it, or handled by the new leader.
         let limit = Instant::now() + Duration::from_secs(30);
         let mut last = newest.load(Ordering::Relaxed);
         while Instant::now() < limit {
@@ -281,7 +281,7 @@ pub(crate) async fn failover(times: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes time and again, and notes when it was last told that it had.
+/// Writes in a loop, and stores the time of the latest acknowledgement in `newest`.
 async fn keep_writing(client: Client, began: Instant, newest: Arc<AtomicU64>) {
     let database = client.database("bench");
     loop {

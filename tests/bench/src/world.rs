@@ -1,4 +1,4 @@
-//! Six regions as far apart as published: a primary in ENAM, and a replica in each of the others.
+//! Six regions with their published latencies: a primary in ENAM, and a replica in each of the others.
 
 use tidemark_client::Client;
 use tidemark_deploy::distance;
@@ -10,14 +10,14 @@ use crate::server::node_program;
 pub(crate) const HOME: &str = "ENAM";
 const AWAY: [&str; 5] = ["WNAM", "WEUR", "EEUR", "APAC", "OC"];
 
-/// What a client in one region can ask.
+/// The clients of one region.
 pub(crate) struct Region {
     pub(crate) name: &'static str,
     /// Round trip to the primary, in milliseconds.
     pub(crate) round_trip_ms: f64,
     /// The region's own node.
     pub(crate) near: Client,
-    /// The primary, from here.
+    /// A client of the primary, with this region's network delay.
     pub(crate) primary: Client,
 }
 
@@ -40,7 +40,7 @@ pub(crate) async fn start() -> anyhow::Result<(Cluster, Vec<Region>)> {
         primary: local,
     }];
     for ((replica, way), place) in cluster.replicas.iter().zip(&cluster.links).zip(&places) {
-        // A client there goes the same way to the primary as the replica does.
+        // The region's client reaches the primary over the same delayed link as its replica.
         let primary = Client::builder(format!("http://{}", way.address())).build()?;
         regions.push(Region {
             name: place.region,

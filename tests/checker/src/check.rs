@@ -1,4 +1,4 @@
-//! Finds the violations in a history. The final rows are the one order that everything must fit.
+//! Finds the violations in a history. The final rows define the commit order; a *place* is a row number.
 //!
 //! - Each acknowledged value is there once, at the place that its answer named. No refused value is there, no value that no
 //!   client wrote, and none twice.
@@ -8,7 +8,7 @@
 //!   as the rows. It may grow more, because the number of a refused proposal is not reused. Bookmarks sort as the states do,
 //!   across leaders.
 //! - A read saw the final rows up to its state, without gaps. So no client saw a row that was uncommitted or not yet sent.
-//! - A read is as fresh as it asked. A linearizable read sees what any earlier answer showed.
+//! - A read is as fresh as requested. A linearizable read sees what any earlier answer showed.
 //! - Sessions have their four guarantees ([`mod@sessions`]).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -29,77 +29,77 @@ pub(crate) mod tests;
 pub use kind::Check;
 pub use sessions::{Guarantee, Reach, broken_guarantees};
 
-/// A promise that was not kept.
+/// A violated consistency guarantee.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Violation {
-    /// Acknowledged, and not there.
+    /// An acknowledged value is missing from the final rows.
     #[error("lost: value {value} was acknowledged at place {place:?} and is not there")]
     Lost {
         /// The value.
         value: u64,
-        /// Where it was said to be.
+        /// The row number in the acknowledgement.
         place: Option<u64>,
     },
-    /// There more than once.
+    /// A value is in the final rows more than once.
     #[error("counted twice: value {value} is at places {places:?}")]
     Twice {
         /// The value.
         value: u64,
-        /// Where it is.
+        /// The numbers of the rows that have the value.
         places: Vec<u64>,
     },
-    /// There, although nobody wrote it.
+    /// The final rows have a value that no client wrote.
     #[error("phantom: value {value} at place {place} was written by nobody")]
     Phantom {
         /// The value.
         value: u64,
-        /// Where it is.
+        /// The value's row number.
         place: u64,
     },
-    /// There, although its writer was told that nothing had happened.
+    /// The final rows have a value whose write was reported as failed.
     #[error("refused and there: value {value} at place {place}")]
     Refused {
         /// The value.
         value: u64,
-        /// Where it is.
+        /// The value's row number.
         place: u64,
     },
-    /// Not where its writer was told.
+    /// A value's row number differs from the acknowledged one.
     #[error("moved: value {value} was acknowledged at place {told} and is at {place}")]
     Moved {
         /// The value.
         value: u64,
-        /// Where it was said to be.
+        /// The row number in the acknowledgement.
         told: u64,
-        /// Where it is.
+        /// The final row number.
         place: u64,
     },
-    /// A place that no row has.
+    /// The final rows skip a row number.
     #[error("hole: place {place} is empty")]
     Hole {
-        /// The place.
+        /// The missing row number.
         place: u64,
     },
-    /// Something was committed between what a transaction read and what it wrote.
+    /// Another write committed between a transaction's read and its write.
     #[error(
         "overtaken: value {value} is at place {place}, and its transaction had read {saw} rows"
     )]
     Overtaken {
         /// The value.
         value: u64,
-        /// Where it is.
+        /// The value's row number.
         place: u64,
         /// How many rows there were when its transaction read.
         saw: u64,
     },
-    /// Answered before another was sent, and placed after it.
+    /// A write was acknowledged before another was sent, but is ordered after it.
     #[error(
         "out of order: value {later} was sent after {earlier} had been answered, and precedes it"
     )]
     Order {
-        /// What was answered first.
+        /// The value that was acknowledged first.
         earlier: u64,
-        /// What was sent then.
+        /// The value that was sent afterwards.
         later: u64,
     },
     /// Two positions whose sequence numbers do not fit the rows of their states.
@@ -109,19 +109,19 @@ pub enum Violation {
     Count {
         /// The position.
         position: Position,
-        /// Rows of its state.
+        /// The row count at `position`.
         rows: u64,
-        /// Another.
+        /// The conflicting position.
         other: Position,
-        /// Rows of that one's state.
+        /// The row count at `other`.
         other_rows: u64,
     },
-    /// One sequence number, two contents.
+    /// Two different states have the same sequence number.
     #[error("two histories: {one} and {other}")]
     Fork {
         /// A position.
         one: Position,
-        /// Another of the same age.
+        /// A different position with the same epoch and sequence number.
         other: Position,
     },
     /// A read saw what was never committed.
@@ -129,13 +129,13 @@ pub enum Violation {
         "uncommitted: node {node} showed value {seen} at place {place}, where there is {found:?}"
     )]
     Uncommitted {
-        /// Who showed it.
+        /// The node that served the read.
         node: String,
-        /// Where.
+        /// The row number.
         place: u64,
-        /// What was seen.
+        /// The value that the read returned.
         seen: u64,
-        /// What is there.
+        /// The value in the final rows.
         found: Option<u64>,
     },
     /// Bookmarks that do not sort as their states do.
@@ -145,78 +145,78 @@ pub enum Violation {
     Age {
         /// The position.
         position: Position,
-        /// Rows of its state.
+        /// The row count at `position`.
         rows: u64,
-        /// Another.
+        /// The conflicting position.
         other: Position,
-        /// Rows of that one's state: fewer.
+        /// The row count at `other`, which is lower.
         other_rows: u64,
     },
     /// A read left out a row between others.
     #[error("gap: node {node} showed place {above}, and below it place {below}")]
     Gap {
-        /// Who showed it.
+        /// The node that served the read.
         node: String,
-        /// A place.
+        /// The row number above the gap.
         above: u64,
-        /// The next below it that was shown.
+        /// The row number below the gap.
         below: u64,
     },
     /// A read was answered from a state with a row that nobody had sent yet.
     #[error("foreseen: node {node} knew place {place} before anybody had sent it")]
     Foreseen {
-        /// Who answered.
+        /// The node that served the read.
         node: String,
-        /// The row.
+        /// The row number.
         place: u64,
     },
-    /// A read that asked for everything showed less than an answer before it.
+    /// A linearizable read saw fewer rows than an earlier read.
     #[error("back in time: node {node} answered with {rows} rows, when {seen} had been shown")]
     Backwards {
-        /// Who answered.
+        /// The node that served the read.
         node: String,
-        /// Rows it knew of.
+        /// The row count that this read saw.
         rows: u64,
-        /// Rows of an earlier answer.
+        /// The row count that an earlier read saw.
         seen: u64,
     },
-    /// A read was answered from a state before the one it asked for.
+    /// A read was served from a state older than its bookmark.
     #[error("behind: node {node} was asked for {asked} and answered from {got}")]
     Behind {
-        /// Who answered.
+        /// The node that served the read.
         node: String,
         /// The state that was asked for.
         asked: Position,
-        /// The state it was answered from.
+        /// The state that was read.
         got: Position,
     },
-    /// A read that asked for everything missed an acknowledged write.
+    /// A read that had to see all acknowledged writes missed one.
     #[error(
         "stale: node {node} answered with {rows} rows, when place {place} had been acknowledged"
     )]
     Stale {
-        /// Who answered.
+        /// The node that served the read.
         node: String,
-        /// Rows it knew of.
+        /// The row count that the read saw.
         rows: u64,
-        /// What it should have known of.
+        /// The highest row number acknowledged before the read was sent.
         place: u64,
     },
     /// A session did not get what it had written or read before.
     #[error("{guarantee}: session {session} had {from}, and then got {to}")]
     Session {
-        /// What it was promised.
+        /// The violated guarantee.
         guarantee: Guarantee,
         /// The session.
         session: u32,
-        /// How far it had come before it sent the request.
+        /// The newest state that the session had seen before it sent the request.
         from: Reach,
-        /// How far that request went.
+        /// The state that the request read or wrote.
         to: Reach,
     },
 }
 
-/// Everything that is wrong with `history`, if `rows` is what is there in the end, by place.
+/// Returns all violations in `history`. `rows` is the final table, ordered by row number.
 pub fn check(history: &History, rows: &[Entry]) -> Vec<Violation> {
     check_with(history, rows, &Check::ALL)
 }
@@ -236,7 +236,7 @@ pub fn check_with(history: &History, rows: &[Entry], checks: &[Check]) -> Vec<Vi
     found
 }
 
-/// Who is there, how often, and where.
+/// Checks that each value is in the final rows as often as it should be, and at its acknowledged row number.
 fn presence(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     let mut places: HashMap<u64, Vec<u64>> = HashMap::new();
     for (expected, Entry { place, value }) in (1..).zip(rows) {
@@ -277,7 +277,7 @@ fn presence(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     }
 }
 
-/// Transactions that stayed open were alone with what they had read.
+/// Checks that no write committed between an interactive transaction's read and its write.
 fn isolation(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     let writes = history.writes.iter();
     let read: HashMap<u64, u64> = writes
@@ -293,14 +293,14 @@ fn isolation(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     }
 }
 
-/// The order of places does not contradict the order in time.
+/// Checks that the order of rows agrees with the real-time order of writes.
 fn real_time(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     let writes: HashMap<_, _> = history
         .writes
         .iter()
         .map(|write| (write.value, write))
         .collect();
-    // From the last place to the first: the one of those passed that was answered first.
+    // Scan the rows backwards, tracking the earliest-acknowledged write so far.
     let mut first_answered: Option<&Write> = None;
     for Entry { value, .. } in rows.iter().rev() {
         let Some(write) = writes.get(value) else {
@@ -314,7 +314,7 @@ fn real_time(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
                 later: write.value,
             });
         }
-        // When an unknown one took effect nobody can say.
+        // Skip writes with an unknown outcome: they may take effect at any time.
         if matches!(write.fate, Fate::Committed(_))
             && first_answered.is_none_or(|first| write.returned < first.returned)
         {
@@ -323,7 +323,7 @@ fn real_time(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     }
 }
 
-/// All positions belong to one history, and each tells how many rows there were.
+/// Checks that all positions belong to one history, and agree with their row counts.
 fn one_history(history: &History, found: &mut Vec<Violation>) {
     let written = history.writes.iter().filter_map(|write| match &write.fate {
         Fate::Committed(told) => told.position.zip(told.place),
@@ -374,7 +374,7 @@ fn one_history(history: &History, found: &mut Vec<Violation>) {
     }
 }
 
-/// What clients sort by: the text of a bookmark, up to where its state's content begins to matter.
+/// Returns the prefix of a bookmark that determines its sort order: the epoch and the sequence number.
 fn sorted(position: &Position) -> String {
     const OF_AGE: usize = "EEEEEEEE-SSSSSSSS-SSSSSSSS".len();
     let key = BookmarkKey::new([0; 16]);
@@ -383,7 +383,7 @@ fn sorted(position: &Position) -> String {
     text
 }
 
-/// What was seen is what is there in the end.
+/// Checks that each read returned consecutive rows that match the final rows.
 fn visibility(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     let at = |place: u64| {
         let index = usize::try_from(place.checked_sub(1)?).ok()?;
@@ -410,14 +410,14 @@ fn visibility(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     }
 }
 
-/// Nothing was known before it was sent.
+/// Checks that no read saw a row before its write was sent.
 fn foresight(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     let sent: HashMap<u64, Moment> = history
         .writes
         .iter()
         .map(|write| (write.value, write.invoked))
         .collect();
-    // By number of rows: which of them was sent last, and when.
+    // `last[n]` is the latest send time among the first n rows, and that row's number.
     let mut last = vec![(Moment::ZERO, 0)];
     for Entry { place, value } in rows {
         let before = last[last.len() - 1];
@@ -435,7 +435,7 @@ fn foresight(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     }
 }
 
-/// Reads are as fresh as they asked.
+/// Checks that reads are as fresh as requested.
 fn freshness(history: &History, found: &mut Vec<Violation>) {
     let acknowledged = acknowledged(history);
     let shown = history

@@ -1,27 +1,25 @@
-//! A transaction that stays open, as clients of libSQL make it: one request after the other, each to any node.
+//! A test client's interactive transaction over libSQL's protocol. Each request may go to any node.
 //!
-//! 1. It begins, and reads the newest rows.
-//! 2. It reads them again: they must be the same.
-//! 3. It writes a value that nobody wants, under a number that follows what it read.
-//! 4. It puts the value right.
-//! 5. It commits, or goes back, or is never heard of again.
+//! 1. Begin, and read the newest rows.
+//! 2. Read them again: they must be the same.
+//! 3. Insert a deliberately wrong value, in the row after those read.
+//! 4. Update it to the correct value.
+//! 5. Commit, roll back, or abandon the transaction.
 //!
-//! So a row of a transaction that was committed by halves, or seen before its end, has a value that nobody wrote; and one
-//! that was not alone has another place than its own read allows.
+//! So a partial commit or a dirty read shows a value that no client wrote, and broken isolation shows as a wrong row number.
 //!
-//! What fails is not tried again, but for the COMMIT: whoever asks once more, with the same baton, has to be told what became
-//! of it.
+//! Only COMMIT is retried. A retry with the same baton must return the outcome of the first attempt.
 
 use serde_json::{Value, json};
 use tidemark_protocol::Position;
 
 use crate::{Acknowledgement, Asked, Entry, Fate, Moment, Read, Recorder, Write};
 
-/// What is added to a value to make one that nobody wants.
+/// Added to a value to make the deliberately wrong intermediate value.
 const WRONG: u64 = 1 << 40;
 /// How often a COMMIT is sent at most.
 const TRIES_MAX: u32 = 8;
-/// Codes of a transaction that did not take place, or of a statement that was not done.
+/// Error codes that mean that the transaction or statement had no effect.
 const REFUSALS: [&str; 6] = [
     "SQLITE_BUSY",
     "SQLITE_FULL",
@@ -32,14 +30,14 @@ const REFUSALS: [&str; 6] = [
 ];
 const UNKNOWN: &str = "OUTCOME_UNKNOWN";
 
-/// What a transaction is to be like.
+/// The planned behaviour of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// Its first statement.
+    /// The BEGIN statement.
     pub begin: &'static str,
-    /// Whether it writes.
+    /// Whether the transaction writes.
     pub writes: bool,
-    /// How it ends if nothing goes wrong.
+    /// How the transaction ends if nothing goes wrong.
     pub ending: Ending,
 }
 
@@ -50,27 +48,27 @@ pub enum Ending {
     Commit,
     /// With ROLLBACK.
     RollBack,
-    /// Its client is never heard of again.
+    /// The client abandons the transaction.
     Silence,
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
     /// An answer with status 200.
     Answer {
         /// Its body.
         json: Value,
-        /// The state that it names.
+        /// The position in the response's bookmark.
         position: Option<Position>,
-        /// The id of the node that gave it.
+        /// The id of the node that responded.
         node: String,
     },
-    /// Another one, or none.
+    /// An error status, or no response.
     Refused {
-        /// In a few words.
+        /// A short description of the error.
         reason: String,
-        /// Whether something may have been done.
+        /// Whether the request may have taken effect.
         in_doubt: bool,
     },
 }
@@ -86,7 +84,7 @@ enum Step {
     Over,
 }
 
-/// See the module.
+/// The client-side state machine of one interactive transaction.
 #[derive(Debug)]
 pub struct Dialogue {
     table: String,
@@ -95,17 +93,17 @@ pub struct Dialogue {
     step: Step,
     baton: Value,
     begun: Moment,
-    /// The newest rows, as it has read them.
+    /// The newest rows, as the transaction first read them.
     newest: Vec<Entry>,
     place: Option<u64>,
     /// How often COMMIT was sent.
     tries: u32,
-    /// One of them may have taken effect.
+    /// Whether an attempt to COMMIT may have taken effect.
     doubt: bool,
 }
 
 impl Plan {
-    /// Any of them. Most commit.
+    /// Chooses a random plan. Most plans commit.
     pub fn any(mut choose: impl FnMut(usize) -> usize) -> Self {
         let (begin, writes) = [
             ("BEGIN IMMEDIATE", true),
@@ -142,7 +140,7 @@ impl Dialogue {
         }
     }
 
-    /// The next request, a body for `/v3/pipeline`. `None`: it is over.
+    /// The next request, a body for `/v3/pipeline`. `None` once the transaction has ended.
     pub fn request(&self) -> Option<Value> {
         let Self { table, value, .. } = self;
         let read = format!("SELECT place, value FROM {table} ORDER BY place DESC LIMIT 8");
@@ -170,7 +168,7 @@ impl Dialogue {
         Some(json!({ "baton": self.baton, "requests": requests }))
     }
 
-    /// Takes what came of the request, which was sent at `sent`. An error is what no fault explains.
+    /// Handles the reply to the request sent at `sent`. Fails on behaviour that no injected fault explains.
     pub fn hear(&mut self, recorder: &Recorder, sent: Moment, reply: Reply) -> Result<(), String> {
         let (json, position, node) = match reply {
             Reply::Answer {
@@ -187,7 +185,7 @@ impl Dialogue {
         let results = results.ok_or_else(|| format!("no results: {json}"))?;
         let failed = results.iter().find(|result| result["type"] == "error");
         if self.step == Step::RollBack {
-            // There may be none any more.
+            // Ignore an error from ROLLBACK: the transaction may have ended already.
             self.end(recorder, Fate::Failed);
             return Ok(());
         }
@@ -197,7 +195,7 @@ impl Dialogue {
             if !is_known && code != UNKNOWN {
                 return Err(format!("{:?} of a transaction: {failed}", self.step));
             }
-            // Busy says nothing of an earlier try.
+            // A SQLite error such as SQLITE_BUSY does not prove that an earlier COMMIT failed.
             let is_final = is_known && !code.starts_with("SQLITE_");
             if self.step == Step::Commit && is_final {
                 recorder.refused(format!("transaction: {code}"));
@@ -261,7 +259,7 @@ impl Dialogue {
         Ok(())
     }
 
-    /// Its client has no more time: what is not committed by now is undone.
+    /// Ends the transaction early because the client is out of time. Uncommitted work is rolled back.
     pub fn hurry(&mut self, recorder: &Recorder) {
         match self.step {
             Step::Commit if self.doubt => self.end(recorder, Fate::Unknown),
@@ -286,7 +284,7 @@ impl Dialogue {
                     self.end(recorder, fate);
                 }
             }
-            // Perhaps nothing has begun, and nobody minds.
+            // A ROLLBACK is harmless even if the transaction never began.
             Step::Begin | Step::Again | Step::Write | Step::Correct => self.step = Step::RollBack,
             Step::RollBack | Step::Over => self.end(recorder, Fate::Failed),
         }

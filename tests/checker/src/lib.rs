@@ -32,58 +32,58 @@ pub use mirror::{Mirror, Mismatch};
 pub use summary::Summary;
 pub use values::{Contradiction, check_values};
 
-/// A moment, from the beginning of the history.
+/// The time since the start of the history.
 pub type Moment = Duration;
 
 /// A row of the table.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Entry {
-    /// Its number in the order of commits, from 1.
+    /// The row number, which is the rank in commit order, from 1.
     pub place: u64,
     /// What was written.
     pub value: u64,
 }
 
-/// One value that somebody tried to write, once, or several times under one request id.
+/// One value that a client tried to write, once, or several times under one request id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Write {
-    /// The value, of this write alone.
+    /// The value, unique to this write.
     pub value: u64,
-    /// What it was sent under, if it had a name.
+    /// The request id, if the write had one.
     pub request: Option<RequestId>,
     /// The session it belongs to.
     pub session: Option<u32>,
-    /// How many rows its transaction had read before, if that stayed open meanwhile.
+    /// For an interactive transaction, the row count that it read before writing.
     pub saw: Option<u64>,
     /// When it was first sent.
     pub invoked: Moment,
-    /// When its writer knew, or gave up.
+    /// When the client got the outcome, or gave up.
     pub returned: Moment,
-    /// The answer that its writer got.
+    /// The outcome that the client saw.
     pub fate: Fate,
 }
 
 /// How a write ended, as far as its writer can tell.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// It counts.
+    /// The write was acknowledged.
     Committed(Acknowledgement),
-    /// Every try was refused before anything was done.
+    /// Every attempt failed without effect.
     Failed,
-    /// It may count.
+    /// The write may have committed.
     Unknown,
 }
 
-/// The answer to a write that counts.
+/// The response to a committed write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acknowledgement {
-    /// Where the row is. `None` for a repeated answer that was not kept.
+    /// The row number. `None` for a retry whose original response was not stored.
     pub place: Option<u64>,
-    /// The state after it.
+    /// The state after the write.
     pub position: Option<Position>,
-    /// The id of the node that ran it.
+    /// The id of the node that ran the write.
     pub node: String,
-    /// Whether it is the recorded answer of an earlier try.
+    /// Whether this is the stored response of an earlier attempt.
     pub repeated: bool,
 }
 
@@ -92,64 +92,64 @@ pub struct Acknowledgement {
 pub struct Read {
     /// The session it belongs to.
     pub session: Option<u32>,
-    /// What it asked for.
+    /// The requested freshness.
     pub asked: Asked,
     /// When it was sent.
     pub invoked: Moment,
     /// When it was answered.
     pub returned: Moment,
-    /// The state it was answered from.
+    /// The state that was read.
     pub position: Position,
-    /// The newest rows of that state, newest first; none only if it has none.
+    /// The newest rows, newest first. Empty only if the table was.
     pub newest: Vec<Entry>,
     /// The id of the node that answered.
     pub node: String,
 }
 
 impl Read {
-    /// The number of rows of the state it was answered from.
+    /// The row count of the state that was read.
     pub fn rows(&self) -> u64 {
         self.newest.first().map_or(0, |entry| entry.place)
     }
 }
 
-/// How fresh an answer a read asked for.
+/// The freshness that a read requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Asked {
-    /// Whatever there is.
+    /// Any state.
     Anything,
     /// Not before this state.
     From(Position),
-    /// All that was acknowledged before it was sent.
+    /// Every write that was acknowledged before the read was sent.
     Acknowledged,
-    /// That, and all that any answer before it had shown: what is linearizable. A state may be shown before the one
-    /// who wrote it is answered, by a replica too.
+    /// Linearizable: every acknowledged write, and all that earlier reads saw. A read, even at a replica, may see a write before it
+    /// is acknowledged.
     Everything,
 }
 
-/// Something that was done to the cluster.
+/// A fault that was injected into the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// When.
+    /// When the fault was injected.
     pub at: Moment,
-    /// The id of the node that led then, if it lost its place by this.
+    /// The id of the leader, if the fault deposed it.
     pub leader: Option<String>,
 }
 
-/// Everything that happened.
+/// All writes, reads and faults of a run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
-    /// In no order.
+    /// The writes, unordered.
     pub writes: Vec<Write>,
-    /// In no order.
+    /// The reads, unordered.
     pub reads: Vec<Read>,
-    /// In order.
+    /// The faults, in time order.
     pub faults: Vec<Fault>,
-    /// Tries that ended in a failure, by kind, those of writes that went through later among them.
+    /// The reason of each failed attempt, including those of writes that succeeded later.
     pub refusals: Vec<String>,
 }
 
-/// Takes notes for many clients.
+/// Records the history of many concurrent clients.
 #[derive(Debug)]
 pub struct Recorder {
     started: Instant,
@@ -168,12 +168,12 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// Now.
+    /// Returns the time since recording began.
     pub fn now(&self) -> Moment {
         self.started.elapsed()
     }
 
-    /// A write has ended.
+    /// Records a finished write.
     pub fn wrote(&self, write: Write) {
         let acknowledged = matches!(write.fate, Fate::Committed(_));
         self.history.lock().writes.push(write);
@@ -182,17 +182,17 @@ impl Recorder {
         }
     }
 
-    /// A read was answered.
+    /// Records a successful read.
     pub fn read(&self, read: Read) {
         self.history.lock().reads.push(read);
     }
 
-    /// A try failed, for this reason.
+    /// Records a failed attempt.
     pub fn refused(&self, reason: String) {
         self.history.lock().refusals.push(reason);
     }
 
-    /// Something is done to the cluster now; to its leader, if one is named.
+    /// Records a fault. `leader` is set if it hits the leader.
     pub fn fault(&self, leader: Option<String>) {
         let at = self.now();
         self.history.lock().faults.push(Fault { at, leader });
@@ -208,7 +208,7 @@ impl Recorder {
         self.history.lock().reads.len()
     }
 
-    /// All of it.
+    /// Takes the history recorded so far.
     pub fn take(&self) -> History {
         std::mem::take(&mut *self.history.lock())
     }

@@ -1,13 +1,13 @@
-//! A copy of a database that is made of the events of a stream alone.
+//! A copy of a database, built only from change stream events.
 
 use std::collections::BTreeMap;
 
 use tidemark_protocol::changes::{Change, Column, Cursor, Event, Message, Row};
 use tidemark_protocol::{Bookmark, Value};
 
-/// A copy of a database that is made of events. It begins empty, so give it a snapshot or the stream of a new database.
+/// A copy of a database built from change events. It begins empty, so give it a snapshot or the stream of a new database.
 ///
-/// It checks that each event continues the last cursor, that changes come in order, and that each `before` is what it has.
+/// It checks that each event continues the last cursor, that changes come in order, and that each `before` matches its own row.
 #[derive(Clone, Debug, Default)]
 pub struct Mirror {
     tables: BTreeMap<String, Table>,
@@ -29,7 +29,7 @@ struct Table {
     sql: Option<String>,
     columns: Vec<String>,
     key: Vec<String>,
-    /// By whether the key is the rowid, and its [`exact`] text.
+    /// Keyed by whether the row's key is the rowid, and by the key's [`exact`] text.
     rows: BTreeMap<(bool, String), Vec<Value>>,
 }
 
@@ -74,7 +74,7 @@ impl Mirror {
         self.cursor
     }
 
-    /// Returns the state that it has, unless it is inside a transaction or a snapshot.
+    /// Returns the mirror's state, unless it is inside a transaction or a snapshot.
     pub fn bookmark(&self) -> Option<Bookmark> {
         let whole = self.cursor.filter(|cursor| cursor.inside.is_none());
         whole.map(|cursor| cursor.bookmark)
@@ -127,7 +127,7 @@ impl Mirror {
 
     fn check_cursor(&self, event: &Event) -> Result<(), Mismatch> {
         let (old, new) = (self.cursor, event.cursor);
-        // A heartbeat between two transactions may say that the next is not ready.
+        // A heartbeat between transactions may have `last` unset, if the next transaction is not ready.
         let last = event.last || (event.changes.is_empty() && new.inside.is_none());
         ensure!(
             last == new.inside.is_none(),

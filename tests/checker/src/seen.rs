@@ -2,7 +2,7 @@
 
 use super::Moment;
 
-/// The greatest number that had been known by each moment of an answer.
+/// A timeline of the highest row number that any response had shown so far.
 pub(super) struct Seen(Vec<(Moment, u64)>);
 
 impl Seen {

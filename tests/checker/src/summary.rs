@@ -7,27 +7,27 @@ use std::time::Duration;
 use super::acknowledged::acknowledged;
 use super::{Asked, Fate, History, Moment};
 
-/// Counts and gaps of a history.
+/// The counts and failover times of a history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
-    /// Things that were done to the cluster.
+    /// The number of injected faults.
     faults: usize,
     committed: usize,
     repeated: usize,
     failed: usize,
     unknown: usize,
     reads: [usize; 3],
-    /// Of those that asked for anything: answered without a write that was acknowledged before.
+    /// Unconstrained reads that missed an already acknowledged write.
     stale: usize,
     /// Failed tries by reason.
     refusals: BTreeMap<String, usize>,
-    /// Per fault of a leader: from the last acknowledgement before to the first of another node after it. `None` where
-    /// nobody followed before the next.
+    /// For each leader fault, the time from the last acknowledgement to the first by another node. `None` if there was none before
+    /// the next leader fault.
     gaps: Vec<Option<Duration>>,
 }
 
 impl Summary {
-    /// Of this history.
+    /// Summarizes `history`.
     pub fn of(history: &History) -> Self {
         let mut summary = Self::default();
         for write in &history.writes {
@@ -59,7 +59,7 @@ impl Summary {
         summary
     }
 
-    /// From the last acknowledgement of a leader to the first of its successor, shortest first.
+    /// The failover times, sorted: from a leader's last acknowledgement to its successor's first.
     pub fn gaps(&self) -> Vec<Duration> {
         let mut gaps: Vec<_> = self.gaps.iter().flatten().copied().collect();
         gaps.sort_unstable();
@@ -97,12 +97,12 @@ impl Summary {
             .collect()
     }
 
-    /// Reads that asked for anything and missed a write that had been acknowledged before they were sent.
+    /// Unconstrained reads that missed a write that had been acknowledged before they were sent.
     pub fn stale_reads(&self) -> usize {
         self.stale
     }
 
-    /// Requests that ended in a failure, after all that the client itself does about it.
+    /// Requests that failed despite the client library's own retries.
     pub fn refused_tries(&self) -> usize {
         self.refusals.values().sum()
     }
@@ -127,7 +127,7 @@ fn gaps(history: &History) -> Vec<Option<Duration>> {
         let (first, _) = answers.iter().find(|(returned, node)| {
             *returned > fault.at && *node != leader && next.is_none_or(|next| *returned < next.at)
         })?;
-        // Whoever gave it: a leader may fall before it has answered anything.
+        // Take the last acknowledgement of any node: a leader may fail before it acknowledges anything.
         let before = answers.iter().rev();
         let last = before
             .map(|(returned, _)| returned)
@@ -209,7 +209,7 @@ mod tests {
             leader: Some(leader.to_owned()),
         };
         let history = History {
-            // An answer of the first leader was on its way when that was killed.
+            // A response of the first leader was in flight when it was killed.
             writes: vec![
                 answer(10, "1"),
                 answer(21, "1"),
@@ -217,7 +217,7 @@ mod tests {
                 answer(950, "2"),
                 answer(1800, "3"),
             ],
-            // The second to last leads for the second time, and falls before it has answered anything.
+            // Node 1 leads a second time, and fails before it acknowledges anything.
             faults: vec![
                 fault(20, "1"),
                 fault(960, "2"),

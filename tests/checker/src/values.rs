@@ -1,8 +1,7 @@
-//! Checks a history by its values alone. It trusts no place, position or bookmark.
+//! Checks a history by its values alone, trusting no row number, position or bookmark.
 //!
-//! The only truth is the order of the values in the final rows. A read has come as far as the newest value that it showed, and
-//! a write is where its value is. This checker shares no code with the other ([`mod@super::check`]), except the table of what
-//! was known when.
+//! The order of the values in the final rows is the reference. A read is ranked by the newest value that it returned, and a write by
+//! its own value. This checker shares only the `Seen` timeline with the other ([`mod@super::check`]).
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,84 +12,84 @@ use super::{Asked, Entry, Fate, History, Moment};
 #[cfg(test)]
 mod tests;
 
-/// Something that cannot happen if all answers were true.
+/// A violation that `check_values` found.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Contradiction {
-    /// Acknowledged, and not there.
+    /// An acknowledged value is missing from the final rows.
     #[error("value {value} was acknowledged and is not there")]
     Missing {
         /// The value.
         value: u64,
     },
-    /// There more than once.
+    /// A value is in the final rows more than once.
     #[error("value {value} is there {times} times")]
     Repeated {
         /// The value.
         value: u64,
-        /// How often.
+        /// The number of occurrences.
         times: usize,
     },
-    /// There, although nobody wrote it, or its writer was told that nothing had happened.
+    /// The final rows have a value that no client wrote, or whose write was reported as failed.
     #[error("value {value} is there, and nobody was told that it might be")]
     Uncalled {
         /// The value.
         value: u64,
     },
-    /// Answered before another was sent, and behind it.
+    /// A write was acknowledged before another was sent, but is ordered after it.
     #[error("value {later} was sent after {earlier} had been answered, and precedes it")]
     Order {
-        /// What was answered first.
+        /// The value that was acknowledged first.
         earlier: u64,
-        /// What was sent then.
+        /// The value that was sent afterwards.
         later: u64,
     },
-    /// A read that shows no state there ever was.
+    /// A read returned rows that match no committed state.
     #[error("node {node} showed {shown:?}, newest first, which no state ends with")]
     NoState {
-        /// Who showed it.
+        /// The node that served the read.
         node: String,
-        /// What.
+        /// The returned values, newest first.
         shown: Vec<u64>,
     },
-    /// A read that knew what nobody had sent.
+    /// A read saw a value before its write was sent.
     #[error("node {node} knew value {value} before anybody had sent it")]
     Foreseen {
-        /// Who answered.
+        /// The node that served the read.
         node: String,
         /// The value.
         value: u64,
     },
-    /// A read that asked for everything missed what had been acknowledged, or shown.
+    /// A read of the newest state missed a row that was already acknowledged or read.
     #[error("node {node} knew {rows} rows when {known} were known")]
     Stale {
-        /// Who answered.
+        /// The node that served the read.
         node: String,
-        /// How far it had come.
+        /// The row count that the read saw.
         rows: u64,
-        /// How far others had.
+        /// The row count that was already acknowledged or read.
         known: u64,
     },
-    /// A session went back.
+    /// A session guarantee was violated.
     #[error("{guarantee}: session {session} had {from} rows, and then got {to}")]
     Session {
-        /// What it was promised.
+        /// The violated guarantee.
         guarantee: Guarantee,
         /// The session.
         session: u32,
-        /// How far it had come.
+        /// The row count that the session had already seen.
         from: u64,
-        /// How far it came then.
+        /// The row count at the later request.
         to: u64,
     },
 }
 
-/// Everything that cannot be, if the values of `rows` are what is there in the end, oldest first.
+/// Returns all violations in `history`. `rows` is the final table, oldest first.
 pub fn check_values(history: &History, rows: &[Entry]) -> Vec<Contradiction> {
     let order: Vec<u64> = rows.iter().map(|row| row.value).collect();
     let mut found = Vec::new();
     let numbers = numbers(history, &order, &mut found);
     in_time(history, &order, &mut found);
-    // How far each read had come, of those that showed a state.
+    // The row count of each read that matches a committed state.
     let mut reaches = Vec::new();
     for read in &history.reads {
         let shown: Vec<u64> = read.newest.iter().map(|row| row.value).collect();
@@ -158,7 +157,7 @@ pub fn check_values(history: &History, rows: &[Entry]) -> Vec<Contradiction> {
     found
 }
 
-/// The number of each value in the order; tells what is there and should not be, or the other way round.
+/// Maps each value to its rank in `order`. Reports duplicate, unexpected and missing values.
 fn numbers(history: &History, order: &[u64], found: &mut Vec<Contradiction>) -> HashMap<u64, u64> {
     let mut times: BTreeMap<u64, usize> = BTreeMap::new();
     for value in order {
@@ -184,7 +183,7 @@ fn numbers(history: &History, order: &[u64], found: &mut Vec<Contradiction>) -> 
             found.push(Contradiction::Missing { value });
         }
     }
-    // The first place of one that is there twice: that is bad enough already.
+    // A duplicate gets its first rank. It was already reported above.
     let mut numbers = HashMap::new();
     for (number, value) in (1..).zip(order) {
         numbers.entry(*value).or_insert(number);
@@ -192,13 +191,13 @@ fn numbers(history: &History, order: &[u64], found: &mut Vec<Contradiction>) -> 
     numbers
 }
 
-/// What was answered before another was sent precedes it.
+/// Checks that a write that was acknowledged before another was sent precedes it.
 fn in_time(history: &History, order: &[u64], found: &mut Vec<Contradiction>) {
     let mut writes = HashMap::new();
     for write in &history.writes {
         writes.insert(write.value, write);
     }
-    // Of those passed so far, the one that was sent last.
+    // The latest-sent write among the rows so far.
     let mut latest: Option<(Moment, u64)> = None;
     for value in order {
         let Some(write) = writes.get(value) else {
@@ -214,7 +213,7 @@ fn in_time(history: &History, order: &[u64], found: &mut Vec<Contradiction>) {
     }
 }
 
-/// How many rows the state has that ends with `shown`, newest first.
+/// Returns the row count of the state whose last values are `shown`, newest first.
 fn reach(shown: &[u64], order: &[u64], numbers: &HashMap<u64, u64>) -> Option<u64> {
     let Some(newest) = shown.first() else {
         return Some(0);
@@ -224,7 +223,7 @@ fn reach(shown: &[u64], order: &[u64], numbers: &HashMap<u64, u64>) -> Option<u6
     (before.len() >= shown.len() && before.zip(shown).all(|(is, was)| is == was)).then_some(rows)
 }
 
-/// By number of rows: when the one of them was sent that was sent last, and which.
+/// Element n is the latest send time among the first n rows, and that row's value.
 fn sent_last(history: &History, order: &[u64]) -> Vec<(Moment, u64)> {
     let sent: HashMap<_, _> = history
         .writes
@@ -242,16 +241,16 @@ fn sent_last(history: &History, order: &[u64]) -> Vec<(Moment, u64)> {
     all
 }
 
-/// What one session did: moments, and how far it came.
+/// The requests of one session, each as a time and a row count.
 #[derive(Default)]
 struct Session {
-    /// Sent.
+    /// Writes, by send time.
     writes: Vec<(Moment, u64)>,
-    /// Acknowledged.
+    /// Writes, by acknowledgement time.
     written: Vec<(Moment, u64)>,
-    /// Sent.
+    /// Reads, by send time.
     reads: Vec<(Moment, u64)>,
-    /// Answered.
+    /// Reads, by response time.
     shown: Vec<(Moment, u64)>,
 }
 

@@ -1,4 +1,4 @@
-//! Judges whether a path has answered a step as libSQL has.
+//! Compares a step's result through one of Tidemark's interfaces (a path) with libSQL's result.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use crate::paths::{Outcome, Path};
 use crate::program::{Statement, Value, literal, shortened};
 use crate::table::{Kind, Rule, Table, has_words};
 
-/// SQLite's bare "not authorized" has fewer words than this. No row excuses it, because it gives no reason.
+/// A refusal needs this many words to count as an intended difference. SQLite's bare "not authorized" gives no reason.
 const REFUSAL_WORDS_MIN: usize = 15;
 
 /// How two outcomes of a step differ.
 pub(crate) struct Mismatch {
-    /// The kind of row that could excuse it, if any can.
+    /// The kind of documented difference that could allow this mismatch, if any.
     pub(crate) kind: Option<Kind>,
     /// The statement of the step that differs, if that is known.
     pub(crate) index: Option<usize>,
@@ -122,7 +122,7 @@ fn as_reported(table: &Table, path: Path, mut answer: Answer) -> Answer {
     answer
 }
 
-/// Turns a number into one of JavaScript, on the paths for which the table says so.
+/// Converts a number to a JavaScript number, on the paths for which the table of differences lists this.
 fn round(table: &Table, path: Path, value: &mut Value) {
     let rounded = match *value {
         Value::Integer(integer) => Value::Real(integer as f64),

@@ -32,7 +32,7 @@ use self::trial::Bench;
 
 /// Programs that run at the same time, each on its own database.
 const WORKERS: usize = 3;
-/// Programs of a run that are shortened. The differences of the others are only listed.
+/// The most failing programs to shrink in one run. The differences of the others are only listed.
 const SHRUNK_MAX: usize = 4;
 
 /// What to test, and for how long.
@@ -73,7 +73,7 @@ pub fn run(settings: &Settings, runtime: &Handle) -> anyhow::Result<Vec<String>>
         let mut jobs = plan::round(seed, extent)?;
         jobs.retain(|job| job.label().contains(settings.only.as_deref().unwrap_or("")));
         anyhow::ensure!(!jobs.is_empty(), "no program has such a label");
-        // The first round is always whole, because it has to show every row of the table.
+        // The first round always runs to its end, because it must exercise every documented difference.
         let end = settings.duration.filter(|_| round > 0);
         failures = run_round(&bench, &jobs, end.map(|end| started + end), runtime);
         if round == 0 && settings.only.is_none() && failures.is_empty() {

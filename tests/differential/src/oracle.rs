@@ -105,7 +105,7 @@ impl Oracle {
         Ok(answer.with_context(|| format!("run {sql} on libSQL"))?.rows)
     }
 
-    /// Returns the first column of such a query, which must be text.
+    /// Returns the first column, which must be text, of a query that must succeed.
     pub(crate) fn texts(&self, sql: &str) -> anyhow::Result<Vec<String>> {
         let mut statement = self.own.prepare(sql)?;
         let texts = statement.query_map([], |row| row.get(0))?;
@@ -158,7 +158,7 @@ fn execute_on_true_schema(connection: &Connection, statement: &Statement) -> Res
     execute(connection, statement).or_else(|error| read_schema().and(Err(error)))
 }
 
-/// Runs an `ALTER COLUMN` with the updates that libSQL needs for the rows to fit. A node gets there in another way.
+/// Runs an `ALTER COLUMN` with the updates that libSQL needs for the rows to fit. A node reaches the same result differently.
 fn alter_column(
     connection: &Connection,
     statement: &Statement,

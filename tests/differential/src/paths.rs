@@ -49,7 +49,7 @@ pub(crate) enum Site {
     Replica,
 }
 
-/// A path at a node.
+/// A way to send SQL, and the node to send it to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Route {
     pub(crate) path: Path,
@@ -185,7 +185,7 @@ impl Client {
         }
     }
 
-    /// Whether no transaction was open after the last step, if the path tells.
+    /// Whether no transaction was open after the last step, if the interface reports it.
     pub(crate) fn is_autocommit(&self) -> Option<bool> {
         match self {
             Self::Stream(stream) => stream.is_autocommit,
@@ -242,7 +242,7 @@ fn lists(
         .collect()
 }
 
-/// Writes statements as a file of SQL has them.
+/// Formats statements as a SQL script.
 fn script(statements: &[Statement]) -> String {
     let parts = statements.iter().flat_map(|each| [&each.sql, ";\n"]);
     parts.collect()

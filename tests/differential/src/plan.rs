@@ -6,12 +6,12 @@ use crate::paths::{Path, Route, Site};
 use crate::program::Program;
 use crate::programs::{Kind, Script};
 
-/// How much a round holds.
+/// Which combinations of programs and routes a round runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Extent {
     /// Every program on every path, at one of the two nodes. The long and the large program run on one route each.
     Gate,
-    /// The same, but those two run on four routes each. Four successive seeds cover all routes.
+    /// Like `Gate`, but the long and the large program run on four routes each. Four successive seeds cover all routes.
     ByHand,
     /// Every program on every route.
     Everything,
@@ -57,7 +57,7 @@ pub(crate) fn round(seed: u64, extent: Extent) -> anyhow::Result<Vec<Job>> {
         Extent::Everything => routes.len(),
     };
     for (offset, kind) in [(0, Kind::Long), (6, Kind::Large)] {
-        // The shell waits for each statement, so 50,000 of them take longer than the gate has.
+        // The shell waits for each statement, so 50,000 of them take too long for CI.
         let fits = |route: &&Route| extent != Extent::Gate || route.path != Path::Shell;
         let turns = routes.iter().cycle().skip(turn * count + offset);
         for &route in turns.filter(fits).take(count) {

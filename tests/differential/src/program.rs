@@ -16,7 +16,7 @@ pub(crate) struct Statement {
     pub(crate) values: Vec<Value>,
 }
 
-/// What happens next.
+/// One step of a test program.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Step {
     /// The client runs one statement, or several as one transaction.
@@ -25,7 +25,7 @@ pub(crate) enum Step {
     Other(Vec<Statement>),
 }
 
-/// What runs on a new database.
+/// A sequence of steps that runs on a new database.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     pub(crate) steps: Vec<Step>,

@@ -64,7 +64,7 @@ impl Kind {
     }
 
     pub(crate) fn program(&self, mut rng: Rng) -> anyhow::Result<Program> {
-        // The other client writes once in so many steps.
+        // The other client writes once every `period` steps.
         let (own, period, is_survey) = match self {
             Self::Random => {
                 let mut generator = Generator::new(rng.fork());

@@ -22,7 +22,7 @@ pub(crate) async fn shrink(
     let shows = async |steps: Vec<Step>| {
         let is_survey = false;
         let found = bench.trial(route, &Program { steps, is_survey }).await;
-        // A shorter program that breaks the path does not show this difference.
+        // If the shorter program makes the interface itself fail, it does not reproduce the difference.
         let found = found.unwrap_or_default();
         found.first().is_some_and(|found| {
             found.mismatch.kind == difference.mismatch.kind

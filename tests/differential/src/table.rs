@@ -17,11 +17,11 @@ pub(crate) struct Table {
     entries: Vec<Entry>,
 }
 
-/// One piece of SQL, or one rule, of a row.
+/// One SQL fragment or rule from a row of the table of differences.
 pub(crate) struct Entry {
     subject: String,
     paths: Vec<Path>,
-    /// A rule has no kind.
+    /// The kind of difference that is allowed. `None` for a `Rule`.
     kind: Option<Kind>,
     shown: AtomicBool,
 }
@@ -105,7 +105,7 @@ impl Table {
             .is_some()
     }
 
-    /// Returns a failure for each entry that no program has shown.
+    /// Returns a failure for each documented difference that no program has triggered.
     pub(crate) fn never_shown(&self) -> Vec<String> {
         let entries = self.entries.iter();
         entries

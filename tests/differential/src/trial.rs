@@ -44,7 +44,7 @@ pub(crate) struct Bench {
     errors: AtomicUsize,
 }
 
-/// A difference that the table does not list.
+/// A difference from libSQL that the manual does not list.
 pub(crate) struct Difference {
     /// The index of the step. It is the number of steps if the final content differs.
     pub(crate) at: usize,
@@ -76,7 +76,7 @@ impl Bench {
         format!("{trials} programs, {statements} statements, {rows} rows and {errors} errors")
     }
 
-    /// Runs the program and returns its differences. Only a survey has more than one.
+    /// Runs the program and returns its differences. Stops at the first one unless `is_survey` is set.
     pub(crate) async fn trial(
         &self,
         route: Route,
@@ -127,7 +127,7 @@ impl Bench {
                     let found = self.step(path, &mut oracle, &mut client, statements).await;
                     let found = found.with_context(|| format!("run step {at}:\n{step}"))?;
                     differences.extend(found.map(|found| Difference::new(at, statements, found)));
-                    // Another stream checks, so that the client's state stays as it is. It sees a change at its commit.
+                    // Check integrity on another stream, to leave the client's state alone. That stream sees only committed changes.
                     has_defined |= statements.iter().any(Statement::defines);
                     if oracle.is_autocommit() && std::mem::take(&mut has_defined) {
                         let checked = check_integrity(&mut Client::reader(database).await?).await;
@@ -279,7 +279,7 @@ impl Bench {
     }
 }
 
-/// This is not compared, because libSQL's VACUUM damages the list of vector indexes.
+/// Runs `PRAGMA integrity_check` on the node only, because libSQL's VACUUM damages the list of vector indexes.
 async fn check_integrity(reader: &mut Client) -> anyhow::Result<()> {
     let check = reader
         .run(&[Statement::new("PRAGMA integrity_check")], false)

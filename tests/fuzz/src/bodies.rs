@@ -1,5 +1,5 @@
-//! Bodies of requests in JSON: queries in D1's form and in the exact one, those of a Worker's binding, and what
-//! makes, edits, imports and exports databases; and SQL as statistics show it.
+//! Fuzzes JSON request bodies: queries in D1's and the exact value format, a Worker's binding, and requests that create, edit, import
+//! and export databases. Also fuzzes the redaction of SQL for statistics.
 
 use serde_json::{Value as Json, json};
 use tidemark_gateway::fuzzing;
@@ -9,10 +9,10 @@ use tidemark_protocol::{Statement, Value};
 
 use crate::memory::bounded;
 
-/// What a literal holds that nobody should see.
+/// The content of a literal that must be redacted.
 const SECRET: &str = "a secret";
 
-/// The bytes are any of these bodies.
+/// Parses the input as each kind of request body.
 pub fn check(bytes: &[u8]) {
     bounded(bytes.len(), 256, || {
         tidemark_hrana::fuzzing::hrana(bytes);
@@ -50,7 +50,7 @@ pub fn check(bytes: &[u8]) {
     });
 }
 
-/// Nothing of a text in single quotes is shown, and it is bounded.
+/// Checks that the SQL shown in statistics has no string literal's content, and has a bounded length.
 fn shown(sql: &str) {
     let text = fuzzing::query_text(sql);
     assert!(text.len() <= 2048, "{} bytes", text.len());
@@ -61,7 +61,7 @@ fn shown(sql: &str) {
     assert!(!marked.contains(SECRET), "{marked}");
 }
 
-/// What was read in the exact form is read as the same from a body that says it in the same form.
+/// Checks that the statements survive a round trip through the exact value format.
 fn read_again(statements: &[Statement]) {
     let statement = |statement: &Statement| {
         let params: Vec<Json> = statement.params.iter().map(exact).collect();

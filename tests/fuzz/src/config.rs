@@ -4,7 +4,7 @@ use tidemark_server::fuzzing;
 
 use crate::memory::bounded;
 
-/// The bytes are the text of any of them.
+/// Parses the input as each kind of configuration file.
 pub fn check(bytes: &[u8]) {
     if let Ok(text) = str::from_utf8(bytes) {
         bounded(bytes.len(), 1024, || {

@@ -1,5 +1,4 @@
-//! Files of a database as a start may find them: with changes anywhere, also such that every checksum on the way
-//! in is right, so that SQLite and the engine work on them.
+//! Fuzzes opening corrupt database files. Their checksums are optionally corrected, so that the corruption reaches SQLite and the engine.
 
 mod wal;
 
@@ -12,7 +11,7 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Rules};
 
 use crate::engine::{self, ID, directory, execute, exported, open};
 
-/// What the files of the template hold.
+/// The schema and rows of the template database.
 const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT, b BLOB, c REAL DEFAULT 1.5);
      CREATE INDEX i ON t (a, c);
      CREATE TABLE w (k TEXT PRIMARY KEY, v) WITHOUT ROWID;
@@ -21,9 +20,9 @@ const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT, b BLOB, c 
      CREATE VIRTUAL TABLE f USING fts5(x);
      INSERT INTO t (a, b) VALUES ('x', zeroblob(5000)), ('y', x'0102'), (NULL, NULL);
      INSERT INTO f VALUES ('the tide leaves a mark');";
-/// What comes into the write-ahead log.
+/// The writes that fill the template's WAL.
 const CHANGES: &str = "INSERT INTO t (a) VALUES ('z'); UPDATE t SET c = 2 WHERE id = 1;";
-/// What is asked of the files.
+/// The queries that run on the corrupted files.
 const READS: [&str; 6] = [
     "SELECT * FROM t ORDER BY a",
     "SELECT * FROM w",
@@ -32,10 +31,10 @@ const READS: [&str; 6] = [
     "SELECT * FROM sqlite_schema, pragma_table_xinfo(name)",
     "PRAGMA integrity_check",
 ];
-/// Changes to one input's files at most.
+/// The most patches that one input applies.
 const PATCHES_MAX: usize = 64;
 
-/// Sound files.
+/// The intact files that each input starts from.
 struct Template {
     main: Vec<u8>,
     wal: Vec<u8>,
@@ -73,7 +72,7 @@ const POSITIONS: u8 = 2;
 /// This bit of the first byte adds stored hashes, with the same changes.
 const WITH_HASHES: u8 = 8;
 
-/// The first byte says which file is changed and whether its checksums are made right, the others how.
+/// The first byte selects the file to patch and whether its checksums are corrected. The other bytes are the patches.
 pub fn check(bytes: &[u8]) {
     let [which, patches @ ..] = bytes else {
         return;
@@ -91,7 +90,7 @@ pub fn check(bytes: &[u8]) {
         }
         WAL => patch(&mut wal, patches),
         POSITIONS => patch(&mut positions, patches),
-        // Whatever somebody has in its place.
+        // Replace the whole main file with the input.
         _ => {
             wal.clear();
             main = patches.to_vec();
@@ -115,7 +114,7 @@ pub fn check(bytes: &[u8]) {
     used(place.path());
 }
 
-/// Opens what is there, reads, writes, and opens it again.
+/// Opens the database at `path`, reads, writes, and reopens it.
 fn used(path: &DiskPath) {
     let Ok(mut opened) = open(path) else {
         return;
@@ -172,7 +171,7 @@ fn content(main: &[u8], wal: &[u8]) -> BTreeMap<u32, [u8; PAGE_SIZE]> {
     pages
 }
 
-/// A journal that knows this content.
+/// Builds a `positions` file whose checksum matches these pages.
 fn journal(pages: &BTreeMap<u32, [u8; PAGE_SIZE]>) -> Vec<u8> {
     let hashes = pages
         .iter()
@@ -187,7 +186,7 @@ fn journal(pages: &BTreeMap<u32, [u8; PAGE_SIZE]>) -> Vec<u8> {
     [&header[..], &entry, &crc.to_le_bytes()].concat()
 }
 
-/// Stored hashes for this WAL, with a sound header whatever the changes. They claim one page, so the others are read.
+/// Builds the page hash file for this WAL, with a valid header despite the patches. It covers one page, so the others are read.
 fn hashes(wal: &[u8], patches: &[u8]) -> Vec<u8> {
     let body = [0; 8 + 12];
     let salt = wal.get(16..24).unwrap_or(&[0; 8]);

@@ -1,4 +1,4 @@
-//! Databases in memory's file system, for targets that need real ones.
+//! Databases on tmpfs, for fuzz targets that need real ones.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,12 +10,12 @@ use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{LocalId, Rights, Rules, Seq, Statement, Transaction, ValueRef};
 
-/// Where files need no disk.
+/// A file system in memory.
 const MEMORY: &str = "/dev/shm";
-/// Longest that statements may run, and the steps they may take.
+/// The time limit and the step limit of statements.
 const PATIENCE: Duration = Duration::from_millis(500);
 const STEPS_MAX: u64 = 50_000;
-/// Rows that are looked at.
+/// The most rows that a query may return.
 const ROWS_MAX: u64 = 1000;
 /// Bytes of an export that are kept.
 const EXPORT_BYTES_MAX: usize = 4 << 20;
@@ -40,20 +40,20 @@ pub(crate) fn directory() -> TempDir {
     made.expect("make a directory")
 }
 
-/// Opens what is there, or an empty one.
+/// Opens the database in `directory`, or creates an empty one.
 pub(crate) fn open(directory: &DiskPath) -> Result<Opened, OpenError> {
     let options = Options {
         cache_kib: 512,
         readers_max: 2,
         statements_cached: 4,
-        // Nobody else reads.
+        // No concurrent reader can block a checkpoint.
         checkpoint_wait: Duration::from_millis(1),
         ..Options::default()
     };
     Database::open(directory, ID, &options)
 }
 
-/// Runs texts on the tip.
+/// Executes the SQL texts on the newest state, committed or not.
 pub(crate) fn execute(
     owner: &mut Owner,
     rules: Rules,
@@ -81,7 +81,7 @@ pub(crate) fn set_up(owner: &mut Owner, texts: &[&str]) -> Transaction {
     written.expect("valid SQL").expect("it writes")
 }
 
-/// Reads with each text, and says how many could be.
+/// Runs each query, and returns how many succeeded.
 pub(crate) fn read(database: &Database, texts: &[&str]) -> usize {
     let read = |text| {
         let statements = statements(&[text]);
@@ -122,7 +122,7 @@ fn statements(texts: &[&str]) -> Vec<Statement> {
     texts.iter().map(statement).collect()
 }
 
-/// Looks at every cell and keeps none.
+/// A row sink that reads every value, and only counts rows and bytes.
 #[derive(Default)]
 struct Counted {
     rows: u64,

@@ -12,14 +12,14 @@ use crate::sealed;
 
 /// Where the CRC of the file `applied` lies.
 const APPLIED_CRC_AT: usize = 8;
-/// What the first byte of an input chooses from.
+/// The input kinds, selected by the first byte.
 pub(crate) const CHAIN: u8 = 0;
 pub(crate) const REQUESTS: u8 = 1;
 pub(crate) const APPLIED: u8 = 2;
 pub(crate) const IMAGE: u8 = 3;
 pub(crate) const MESSAGES: u8 = 4;
 
-/// The first byte says what the others are.
+/// The first byte selects the decoder for the remaining bytes.
 pub fn check(bytes: &[u8]) {
     let [which, bytes @ ..] = bytes else {
         return;
@@ -37,7 +37,7 @@ pub fn check(bytes: &[u8]) {
         CHAIN => {
             consensus::manifest(bytes);
             consensus::manifest(&sealed::at_the_end(bytes));
-            // A link ends with its CRC too.
+            // A branch's link to its parent's history also ends with a CRC.
             fuzzing::link(&sealed::at_the_end(bytes));
         }
         REQUESTS => {
@@ -63,7 +63,7 @@ fn clock(json: &[u8]) {
     }
 }
 
-/// Any input also serves as the body of the index of a block of the history.
+/// Decodes the input as the body of an archive block's index.
 fn block_index(body: &[u8]) {
     let length = u32::try_from(body.len()).expect("inputs are short");
     let prefix = [0x184D_2A50, length].map(u32::to_le_bytes);
@@ -74,7 +74,7 @@ fn block_index(body: &[u8]) {
     }
 }
 
-/// Any input also serves as a question about a move, and as the JSON in its first frame.
+/// Decodes the input as a move request between cells, and as the JSON in such a request's first frame.
 fn question(bytes: &[u8]) {
     let frame = |kind: u8, payload: &[u8]| {
         let length = u32::try_from(payload.len()).expect("inputs are short");
@@ -89,7 +89,7 @@ fn question(bytes: &[u8]) {
     }
 }
 
-/// However it comes in, it has the same pieces.
+/// Checks that an image decodes identically however its bytes are chunked.
 fn image(body: &[u8]) {
     let whole = fuzzing::image(body, body.len());
     for chunk in [7, 4096] {
@@ -97,14 +97,14 @@ fn image(body: &[u8]) {
     }
 }
 
-/// A body of messages that are whole: the kind of each, two bytes of length, its payload.
+/// Builds a body of valid messages. For each, the input has a kind, a two-byte length and a payload.
 fn messages(mut rest: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     while let [kind, low, high, after @ ..] = rest {
         let length = usize::from(u16::from_le_bytes([*low, *high])).min(after.len());
         let (payload, after) = after.split_at(length);
         if *kind == 0 {
-            // Not a message: the table at the end, or what somebody has in its place.
+            // Kind 0 appends raw bytes: the table at the end of an image, or garbage.
             body.extend_from_slice(payload);
         } else {
             body.extend(sealed::message(*kind, payload));
@@ -114,7 +114,7 @@ fn messages(mut rest: &[u8]) -> Vec<u8> {
     body
 }
 
-/// Reads the bytes as a record of the file `ends`, behind a sound magic and with a sound CRC.
+/// Decodes the bytes as a record of the file `ends`, with a valid magic number and CRC added.
 fn ends(bytes: &[u8]) {
     let record = sealed::at_the_end(&[b"TMHN\x01\0", bytes, &[0; 4]].concat());
     let (mut read, mut again) = (Ends::default(), Ends::default());

@@ -1,15 +1,15 @@
-//! Questions in GraphQL.
+//! Fuzzes GraphQL queries.
 
 use tidemark_d1::fuzzing;
 
 use crate::memory::bounded;
 
-/// Memory for each byte of a question.
+/// The bytes of memory allowed for each byte of a query.
 const FACTOR: usize = 1024;
-/// What variables may bring however short the question is, since each may be used often: 131,072 values of 32 bytes.
+/// Extra memory allowed for variables, which even a short query may use often: 131,072 values of 32 bytes.
 const VARIABLES_BYTES: usize = 4 << 20;
 
-/// The bytes are the body; or what its `query` says.
+/// Parses the input both as a request body and as a body's `query` field.
 pub fn check(bytes: &[u8]) {
     bounded(bytes.len() + VARIABLES_BYTES / FACTOR, FACTOR, || {
         fuzzing::question(bytes);

@@ -1,6 +1,6 @@
 //! Requests to a whole node over a socket: paths, query strings, headers and bodies, and whatever they lead to.
 //!
-//! The node lives as long as the process, and remembers: what is found may need more than its last input.
+//! The node lives as long as the process, and keeps its state: the last input alone may not reproduce a failure.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,11 +12,11 @@ use tidemark_server::fuzzing;
 
 use crate::engine::directory;
 
-/// The database that there is.
+/// The request that creates the test database.
 const CREATE: &[u8] = b"POST /client/v4/accounts/a/d1/database\n\n{\"name\":\"shop\"}";
-/// Longest wait for an answer. Longer than any request is given.
+/// The response timeout. It exceeds every request's deadline.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Bytes of an answer that are looked at.
+/// The most bytes of a response that are read.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 /// A node that runs.
@@ -31,7 +31,7 @@ static NODE: OnceLock<Node> = OnceLock::new();
 pub fn check(bytes: &[u8]) {
     let node = NODE.get_or_init(start);
     if let Some(status) = ask(node.address, bytes) {
-        // 503: the node is busy, or has no place. It says so, and nothing happened.
+        // 503 is a clean rejection: the node is busy or out of space, and the request had no effect.
         assert!(
             status < 500 || status == 503 || status == 504,
             "answered with {status}"
@@ -46,7 +46,7 @@ fn start() -> Node {
     let directory = directory();
     let address = fuzzing::serve(&directory.path().join("node")).expect("a port of loopback");
     let begun = Instant::now();
-    // It takes requests at once, and says no until it leads.
+    // The node listens immediately, but rejects requests until it is the leader.
     while begun.elapsed() < PATIENCE {
         if ask(address, CREATE) == Some(200) {
             return Node {
@@ -58,7 +58,7 @@ fn start() -> Node {
     panic!("the node does not serve");
 }
 
-/// The status of the answer, if there is any.
+/// Sends the input as a request. Returns the response's status, if there is a response.
 fn ask(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
     let first = parts.next()?;
@@ -78,14 +78,14 @@ fn ask(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
         request.extend_from_slice(line);
         request.extend_from_slice(b"\r\n");
     }
-    // Last, so that nothing takes longer; a second one is refused.
+    // Bound the request's run time. The input cannot override this, because a duplicate header is rejected.
     request.extend_from_slice(b"tidemark-deadline: 300ms\r\n");
     request.extend_from_slice(format!("content-length: {}\r\n\r\n", rest.len()).as_bytes());
     request.extend_from_slice(rest);
 
     let mut stream = TcpStream::connect(address).expect("the node listens");
     stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-    // It may say no before it has heard all.
+    // The write may fail, because the node can reject a request before reading all of it.
     let _ = stream.write_all(&request);
     let mut answer = Vec::new();
     let read = stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer);

@@ -1,10 +1,10 @@
-//! The set of keys that an issuer answers with.
+//! Fuzzes the key set (JWKS) that a token issuer returns.
 
 use tidemark_apps::KeySet;
 
 use crate::memory::bounded;
 
-/// The bytes are the JSON of a set.
+/// Parses the input as a JSON key set.
 pub fn check(bytes: &[u8]) {
     bounded(bytes.len(), 1024, || drop(KeySet::parse(bytes)));
 }

@@ -10,7 +10,7 @@
 //! | `text` | bookmarks, cursors, request headers, identifiers, names |
 //! | `stream` | messages of the replica stream, transaction records |
 //! | `raft` | voters' requests and answers, log records |
-//! | `files` | `chain`, `requests`, `applied`, images between voters, questions about a move |
+//! | `files` | `chain`, `requests`, `applied`, images between voters, move requests |
 //! | `bodies` | the bodies of the API's requests; messages between cells; SQL as the statistics show it |
 //! | `graphql` | GraphQL queries |
 //! | `config` | TOML of an operator and of a node, token files |
@@ -45,7 +45,7 @@ pub mod text;
 
 pub use seeds::seeds;
 
-/// Takes any bytes. Panics at a finding.
+/// A fuzz target: takes any bytes, and panics if it finds a bug.
 pub type Check = fn(&[u8]);
 
 /// Every target by its name.

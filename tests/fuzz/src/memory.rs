@@ -5,13 +5,12 @@ use peak_alloc::PeakAlloc;
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// What may be taken for no bytes at all: texts of errors, tables made at the first use.
+/// The memory allowed even for empty input: error messages and lazily built tables.
 const BASE_BYTES: usize = 1 << 20;
 
-/// Runs `decode`, which was given `input` bytes. It must not have taken more than a fixed amount and
-/// `factor` times as many at any time.
+/// Runs `decode`, and panics if its peak memory exceeds a fixed amount plus `factor` times `input` bytes.
 ///
-/// Counts what the whole process takes: nothing else may run meanwhile.
+/// It measures the whole process, so nothing else may run concurrently.
 pub fn bounded<T>(input: usize, factor: usize, decode: impl FnOnce() -> T) -> T {
     let before = MEMORY.current_usage();
     MEMORY.reset_peak_usage();

@@ -1,11 +1,11 @@
-//! What voters say to each other and keep in their logs.
+//! Fuzzes Raft messages and log records.
 
 use tidemark_consensus::fuzzing;
 
 use crate::Check;
 use crate::memory::bounded;
 
-/// What the first byte of an input chooses from.
+/// The decoders, selected by the input's first byte.
 pub(crate) const DECODERS: [(&str, Check); 7] = [
     ("request", fuzzing::request),
     ("answer", fuzzing::answer),
@@ -16,7 +16,7 @@ pub(crate) const DECODERS: [(&str, Check); 7] = [
     ("delta", fuzzing::delta),
 ];
 
-/// The first byte says what the others are.
+/// The first byte selects the decoder for the remaining bytes.
 pub fn check(bytes: &[u8]) {
     let [which, bytes @ ..] = bytes else {
         return;
@@ -24,6 +24,6 @@ pub fn check(bytes: &[u8]) {
     let (name, decode) = DECODERS[usize::from(*which) % DECODERS.len()];
     // A short delta may stand for a record of a megabyte, which the round trip holds several times.
     let stands_for = if name == "delta" { (6 << 20) / 64 } else { 0 };
-    // An entry of the log that says it is long gets a megabyte before it comes.
+    // The decoder preallocates a megabyte for a log entry that declares a large length.
     bounded(bytes.len() + stands_for, 64, || decode(bytes));
 }

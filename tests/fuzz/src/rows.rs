@@ -25,7 +25,7 @@ const TABLES: [(&str, &str); 5] = [
     ("r", "CREATE VIRTUAL TABLE r USING rtree(k, low, high)"),
 ];
 
-/// These make the two sound states, with interior, overflow and free pages.
+/// The writes that produce the two valid states, with interior, overflow and free pages.
 const WRITES: [&str; 2] = [
     "WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT 12) INSERT INTO a SELECT i, zeroblob(i * i * 70), i / 2.0 FROM s;
      INSERT INTO b SELECT v, k FROM a; INSERT INTO c SELECT v, nullif(k, 2) FROM a; INSERT INTO f VALUES ('tide')",
@@ -58,14 +58,14 @@ static STATES: LazyLock<[File; 2]> = LazyLock::new(|| {
     WRITES.map(|sql| write(&[sql]))
 });
 
-/// By name, so that an edited name gives a table the layout of another.
+/// Table layouts are looked up by name, so that a corrupted name gives a table the layout of another.
 static LAYOUTS: LazyLock<BTreeMap<&str, Result<Layout, String>>> = LazyLock::new(|| {
     TABLES
         .map(|(name, sql)| (name, table_layout(name, sql)))
         .into()
 });
 
-/// Takes any bytes. Panics at a finding.
+/// Applies the input as edits to the pages, and decodes them. Panics if it finds a bug.
 pub fn check(bytes: &[u8]) {
     let [first, second] = &*STATES;
     let mut edited = File(second.0.clone());

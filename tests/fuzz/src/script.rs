@@ -1,14 +1,14 @@
-//! SQL of clients, as requests and as files: whatever it does, a copy that applies the transaction arrives at the
-//! same state, and an export read back is exported as the same.
+//! Fuzzes client SQL, as requests and as scripts. A copy that applies the transaction must reach the same state, and importing an
+//! export must give the same export again.
 
 use tidemark_protocol::{Rules, Transaction};
 
 use crate::engine::{directory, execute, exported, open};
 
-/// Bytes of SQL that are looked at: what is longer is slow and says nothing new.
+/// The SQL is truncated to this length. Longer input is slow and finds nothing new.
 const BYTES_MAX: usize = 4096;
 
-/// The first byte says by which rules the others run; they are texts with a zero byte between them.
+/// The first byte selects the `Rules`. The rest is SQL texts, separated by zero bytes.
 pub fn check(bytes: &[u8]) {
     let [rules, sql @ ..] = bytes else {
         return;
@@ -43,8 +43,7 @@ pub fn check(bytes: &[u8]) {
     let text = exported(&first.database);
     assert_eq!(exported(&copy.database), text, "the copy has the same");
 
-    // What cannot be read back: checks and constraints that the rows do not meet, which SQL has ways to bring
-    // about, and what is too long for one go.
+    // The round trip may fail legitimately: SQL can leave rows that violate constraints, and the export may exceed the limits.
     let Some(text) = text else {
         return;
     };

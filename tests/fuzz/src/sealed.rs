@@ -1,4 +1,4 @@
-//! Checksums and lengths made right.
+//! Corrects the checksums and lengths in fuzz input, so that it passes the decoders' first checks.
 
 use tidemark_replication::stream::{ENVELOPE_BYTES, STREAM_VERSION};
 
@@ -19,7 +19,7 @@ pub fn message(kind: u8, payload: &[u8]) -> Vec<u8> {
     message
 }
 
-/// Bytes as a transaction record whose length and CRC are right. Too few are left as they are.
+/// Turns `bytes` into a transaction record with a valid length and CRC. Input shorter than a header is unchanged.
 pub fn record(bytes: &[u8]) -> Vec<u8> {
     let mut record = bytes.to_vec();
     if record.len() >= RECORD_HEADER_BYTES {
@@ -33,7 +33,7 @@ pub fn record(bytes: &[u8]) -> Vec<u8> {
     record
 }
 
-/// Bytes whose last four are the CRC of those before.
+/// Replaces the last four bytes with the CRC of the preceding bytes.
 pub fn at_the_end(bytes: &[u8]) -> Vec<u8> {
     let mut sealed = bytes.to_vec();
     if let Some(at) = sealed.len().checked_sub(4) {
@@ -43,7 +43,7 @@ pub fn at_the_end(bytes: &[u8]) -> Vec<u8> {
     sealed
 }
 
-/// Bytes whose four from `at` are the CRC of those behind.
+/// Replaces the four bytes at offset `at` with the CRC of the following bytes.
 pub fn behind(at: usize, bytes: &[u8]) -> Vec<u8> {
     let mut sealed = bytes.to_vec();
     if sealed.len() >= at + 4 {

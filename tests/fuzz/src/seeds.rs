@@ -1,4 +1,4 @@
-//! Where targets begin: what encoders and people write.
+//! The seed corpus: encoder output and hand-written inputs.
 
 use tidemark_consensus::fuzzing as consensus;
 use tidemark_primary::fuzzing;
@@ -256,7 +256,7 @@ const CHANGES: [(&str, &[u8]); 8] = [
     ("none", &[0]),
 ];
 
-/// The name of a target, the name of a file, and what it holds.
+/// Returns each seed's fuzz target, file name and content.
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
     let mut add = |target, name: &str, bytes: Vec<u8>| seeds.push((target, name.to_owned(), bytes));
@@ -267,7 +267,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     for (name, message) in STREAM {
         add("stream", name, message.to_vec());
         if name != "transaction" {
-            // Its kind and payload, which the target seals anew.
+            // Also add just the message's kind and payload, which the target wraps in a valid envelope.
             let payload = [&message[5..6], &message[ENVELOPE_BYTES..]].concat();
             add("stream", &format!("{name}-payload"), payload);
         }

@@ -8,13 +8,13 @@ use tidemark_replication::stream::{ReplicaMessage, SourceMessage, message_bytes}
 use crate::memory::bounded;
 use crate::sealed;
 
-/// The message that carries a transaction, behind its term.
+/// The kind of the message that carries a term and then a transaction.
 const TRANSACTION: u8 = 66;
 const TERM_BYTES: usize = 8;
-/// Bytes that packed ones may become.
+/// The limit on the decompressed size.
 const UNPACKED_BYTES_MAX: usize = 64 << 10;
 
-/// The bytes are a message; or the kind of one and its payload; or a record.
+/// Decodes the input as a message, as a message kind with its payload, and as a transaction record.
 pub fn check(bytes: &[u8]) {
     let input = bytes.len();
     bounded(input, 16, || {
@@ -32,8 +32,7 @@ pub fn check(bytes: &[u8]) {
     unpack(bytes);
 }
 
-/// What claims to be packed becomes at most as many bytes as were asked for. Few may become many: the bound of memory
-/// above is not theirs.
+/// Checks that decompression respects its size limit. Short input may expand a lot, so `bounded` does not apply.
 fn unpack(bytes: &[u8]) {
     let mut unpacker = Unpacker::new().expect("memory");
     if let Ok(message) = unpacker.unpack(bytes, UNPACKED_BYTES_MAX) {
@@ -53,7 +52,7 @@ fn message(bytes: &Bytes) {
         );
     }
     assert!(follower.is_err() || source.is_err(), "it goes one way");
-    // Not byte for byte: what is a flag may be told in several ways.
+    // Compare decoded messages, not bytes: a flag has several valid encodings.
     if let Ok(message) = follower {
         assert_eq!(ReplicaMessage::decode(&message.encode()), Ok(message));
     }
@@ -75,7 +74,7 @@ fn record(bytes: &Bytes) {
     }
 }
 
-/// All of it can be looked at.
+/// Checks that every part of a decoded transaction is readable and consistent.
 fn read(transaction: &Transaction) {
     let header = transaction.header();
     assert!(header.base.age(&header.next).is_lt());

@@ -1,4 +1,4 @@
-//! Texts in headers, paths and addresses: bookmarks, what a read asks for, identifiers, names.
+//! Texts in headers, paths and addresses: bookmarks, read options, identifiers, names.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
@@ -15,7 +15,7 @@ use tidemark_protocol::{
 
 use crate::memory::bounded;
 
-/// Lines are the values of headers; all of it is a text of any other kind.
+/// Parses each line as a header value, and the whole input as every other kind of text.
 pub fn check(bytes: &[u8]) {
     bounded(bytes.len(), 64, || {
         fuzzing::request_options(bytes.split(|byte| *byte == b'\n'));
@@ -62,7 +62,7 @@ fn texts(text: &str) {
     }
 }
 
-/// What was read is written as a text that is read as the same.
+/// Checks that a parsed value survives a round trip through `Display` and `FromStr`.
 fn again<T: FromStr + Display + PartialEq + Debug>(text: &str) {
     if let Ok(value) = text.parse::<T>() {
         let again = value.to_string().parse::<T>().ok();

@@ -1,4 +1,4 @@
-//! libFuzzer's door to `tidemark_fuzz::raft`.
+//! libFuzzer's entry point for `tidemark_fuzz::raft`.
 
 #![no_main]
 #![allow(unsafe_code, reason = "what the macro makes")]

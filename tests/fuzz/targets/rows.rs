@@ -1,4 +1,4 @@
-//! libFuzzer's door to `tidemark_fuzz::rows`.
+//! libFuzzer's entry point for `tidemark_fuzz::rows`.
 
 #![no_main]
 #![allow(unsafe_code, reason = "what the macro makes")]

@@ -1,4 +1,4 @@
-//! libFuzzer's door to `tidemark_fuzz::script`.
+//! libFuzzer's entry point for `tidemark_fuzz::script`.
 
 #![no_main]
 #![allow(unsafe_code, reason = "what the macro makes")]

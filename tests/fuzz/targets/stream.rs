@@ -1,4 +1,4 @@
-//! libFuzzer's door to `tidemark_fuzz::stream`.
+//! libFuzzer's entry point for `tidemark_fuzz::stream`.
 
 #![no_main]
 #![allow(unsafe_code, reason = "what the macro makes")]

@@ -1,4 +1,4 @@
-//! libFuzzer's door to `tidemark_fuzz::text`.
+//! libFuzzer's entry point for `tidemark_fuzz::text`.
 
 #![no_main]
 #![allow(unsafe_code, reason = "what the macro makes")]

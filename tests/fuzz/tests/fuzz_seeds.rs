@@ -1,4 +1,4 @@
-//! Targets on files that are there, without a fuzzer: what encoders write passes, and what once failed does.
+//! Runs the fuzz targets on the checked-in seeds and regression inputs, without a fuzzer.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
 }
 
-/// The files of a folder per target, by their paths in it.
+/// Reads the files in each target's folder under `root`, keyed by relative path.
 fn files(root: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = BTreeMap::new();
     for (target, _) in TARGETS {
@@ -26,7 +26,7 @@ fn files(root: &Path) -> BTreeMap<String, Vec<u8>> {
     files
 }
 
-/// In one test: memory is counted for the whole process.
+/// This is a single test, because memory is measured for the whole process.
 #[test]
 fn every_file_that_is_kept_passes() {
     let made = seeds().into_iter();

@@ -21,7 +21,7 @@ pub type Sender = mpsc::UnboundedSender<Item>;
 #[derive(Debug, Default)]
 pub struct Script {
     pub opened: Mutex<VecDeque<(Since, Sender)>>,
-    /// It hands back all cursors before this transaction.
+    /// The first transaction that this source has. Requests for earlier cursors are forwarded.
     pub begins_at: Option<u32>,
 }
 

@@ -1,4 +1,4 @@
-//! A test double of a node. It gives scripted answers, and records what it was asked.
+//! A mock node that gives scripted answers and records its requests.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 pub enum Reply {
     Answer(Bytes),
     Repeat(Bytes),
-    /// An answer for which so many rows were read.
+    /// A success that reports this number of rows read.
     Read(u64),
     Fail(Failure),
     /// The database turns out to be deleted, and another one has its name.
@@ -43,7 +43,7 @@ pub struct Double {
     pub pulling: Pulling,
 }
 
-/// Where the pages for an embedded replica go.
+/// Holds the output of an embedded replica's pull, for the test to inspect.
 #[derive(Default)]
 pub struct Pulling(pub Mutex<Option<DumpOutput>>);
 
@@ -73,14 +73,14 @@ struct State {
     branched: Vec<(DatabaseId, Option<Moment>)>,
     deleted: Vec<RequestId>,
     upstream: Option<String>,
-    /// It becomes the upstream at the next look-up of a name.
+    /// The URL that becomes `upstream` at the next lookup of a database name.
     elected: Option<String>,
     election_wait: Duration,
     not_ready: bool,
     panics_on_status: bool,
 }
 
-/// 2026-11-01T00:00:00Z, the past that the double knows.
+/// 2026-11-01T00:00:00Z, the time of the mock node's past state.
 pub const THEN_MS: u64 = 1_793_491_200_000;
 
 pub const KNOWN: &str = "0192f3a4-5b6c-7d8e-9fa0-b1c2d3e4f506";
@@ -127,12 +127,12 @@ impl Double {
         self.with(|state| state.step_results.extend(step_results));
     }
 
-    /// Returns the steps that it was asked to take, and the transactions that were abandoned.
+    /// Returns the transaction steps received, and the transactions that were abandoned.
     pub fn taken(&self) -> (Vec<interactive::Step>, Vec<RequestId>) {
         self.with(|state| (state.taken.clone(), state.abandoned.clone()))
     }
 
-    /// Makes it forward every request.
+    /// Makes the node forward every request.
     pub fn forward_all(&self) {
         self.with(|state| state.forwards_all = true);
     }
@@ -158,7 +158,7 @@ impl Double {
         self.with(|state| state.elected = Some(upstream));
     }
 
-    /// Makes it report an election that is worth waiting for.
+    /// Sets how long the gateway should wait for an election.
     pub fn set_election_wait(&self, election_wait: Duration) {
         self.with(|state| state.election_wait = election_wait);
     }
@@ -171,7 +171,7 @@ impl Double {
         self.with(|state| state.panics_on_status = true);
     }
 
-    /// The requests it was handed, oldest first.
+    /// The requests that the node received, oldest first.
     pub fn executed(&self) -> Vec<Execute> {
         self.with(|state| state.executed.clone())
     }
@@ -433,7 +433,7 @@ impl Admin for Double {
                     intact: true,
                 })
             }
-            // It fails as too late, and leaves its output to the test.
+            // A pull fails with a deadline error, and stores its output for the test.
             Operation::Pull(_, _, output) => {
                 *self.pulling.0.lock().unwrap() = Some(output);
                 return Err(Failure::new(FailureKind::Deadline, "the copy is late"));

@@ -1,4 +1,4 @@
-//! Serves a double, and sends requests to it.
+//! Runs a gateway in front of a mock node, and sends requests to it.
 
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -63,7 +63,7 @@ pub struct Server<A> {
     apis: PhantomData<A>,
 }
 
-/// How long a server waits, and the sizes of its budget.
+/// A server's timeouts, and the sizes of its budget.
 #[derive(Default)]
 pub struct Serving(pub ServeConfig, pub Sizes);
 
@@ -216,13 +216,13 @@ impl<A: Apis> Server<A> {
     }
 }
 
-/// Returns an address at which nobody listens.
+/// Returns the URL of a closed port.
 pub async fn nobody() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
 
-/// Waits for something that must happen.
+/// Awaits `work`, and panics after `WAIT_MAX`.
 pub async fn in_time<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(WAIT_MAX, work).await.unwrap()
 }
@@ -252,7 +252,7 @@ impl TestRequest {
         Self(self.0.body(body))
     }
 
-    /// Sends it as another node would forward it.
+    /// Adds the headers with which another node would forward the request.
     pub fn passed_on(self) -> Self {
         let request = self.0.header("tidemark-forwarded-by", "00000000000000c3");
         let (client, request) = request.build_split();
@@ -325,7 +325,7 @@ impl TestResponse {
         json["result"].take()
     }
 
-    /// The message of a failure with this status, code and kind, in a whole envelope.
+    /// Asserts a complete error envelope with this status, code and kind. Returns its message.
     #[track_caller]
     pub fn failure(&self, status: u16, code: u32, kind: &str) -> String {
         let json = self.json();

@@ -21,13 +21,13 @@ use crate::world::scheduler::Scheduler;
 
 /// Time between two faults.
 const PAUSE_MS: std::ops::Range<u64> = 300..5_000;
-/// How long one lasts.
+/// How long a fault lasts.
 const LASTS_MS: std::ops::Range<u64> = 200..8_000;
 /// The latency of a slow link.
 const SLOW_LINK: Duration = Duration::from_millis(700);
 /// A disk that has become slow: a flush may take longer than the lease, which must not depend on it.
 const SLOW_FLUSH: Duration = Duration::from_millis(1500);
-/// A clock is wrong by up to one of these: not at all, a minute, five hours, or far longer than a history is kept.
+/// The possible bounds of a clock's skew: none, a minute, five hours, or far more than the history's retention.
 const SKEWS_MAX_MS: [i64; 5] = [
     0,
     60_000,
@@ -36,7 +36,7 @@ const SKEWS_MAX_MS: [i64; 5] = [
     4000 * 86_400_000,
 ];
 
-/// A disk in trouble takes up to this many more changes. So the trouble begins anywhere in a piece of work.
+/// A failing disk first accepts up to this many more changes, so that the fault can begin at any point of an operation.
 const CHANGES_MAX: u32 = 60;
 
 /// What may happen to a disk.
@@ -72,7 +72,7 @@ enum Kind {
     BrokenDisk,
 }
 
-/// Every kind, as often as it is to come.
+/// The kinds to choose from. Repeating a kind makes it more likely.
 const KINDS: &[Kind] = &[
     Kind::Crash,
     Kind::Crash,
@@ -107,7 +107,7 @@ const CELL_KINDS: &[Kind] = &[
 enum Undo {
     Start(usize),
     MakeRoom(usize),
-    /// Ends the trouble of a disk, and restarts its node.
+    /// Ends a disk fault, and restarts its node.
     Restart(usize, End),
     Repair(Vec<(usize, usize)>),
     RepairOneWay(usize, usize),
@@ -123,10 +123,10 @@ pub(crate) struct Faults {
     tuning: Tuning,
     scheduler: Arc<Scheduler>,
     random: fastrand::Rng,
-    /// Decides what happens to disks. The other faults of a seed do not depend on which of these are allowed.
+    /// A separate generator for disk faults, so that enabling them does not change a seed's other faults.
     disk_random: fastrand::Rng,
     disk_faults: Vec<DiskFault>,
-    /// Decides what happens to wall clocks.
+    /// The generator for wall clock faults.
     clock_random: fastrand::Rng,
     next_ms: u64,
     active: Vec<(u64, Undo)>,
@@ -182,7 +182,7 @@ impl Faults {
         sim.set_link_max_message_latency(self.name(a), self.name(b), longest);
     }
 
-    /// It is `now_ms`: undoes what is over, and does what comes next.
+    /// Undoes the faults that have expired by `now_ms`, and injects the next one if it is due.
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
         self.undo_what_is_over(sim, now_ms);
         if now_ms >= self.next_ms {
@@ -295,7 +295,7 @@ impl Faults {
             }
             Kind::FullDisk => {
                 self.trouble(at, Trouble::Full);
-                // A node that has not stopped continues for a while with room.
+                // Free the space halfway, so that a node that survived runs for a while before it is killed.
                 self.active
                     .push((now_ms.midpoint(until), Undo::MakeRoom(at)));
                 self.active.push((until, Undo::Restart(at, End::Kill)));
@@ -366,7 +366,7 @@ impl Faults {
         }
     }
 
-    /// Sets a node's wall clock. Mostly, the clocks of the other voters of its cell are put right.
+    /// Skews a node's wall clock. Usually also corrects the clocks of the other voters of its cell.
     fn jump_clock(&mut self, at: usize) {
         let most = SKEWS_MAX_MS[self.clock_random.usize(..SKEWS_MAX_MS.len())];
         let (ahead, is_alone) = (
@@ -447,7 +447,7 @@ impl Faults {
         self.sites.iter().position(|site| site.name == name)
     }
 
-    /// A leader, or anybody.
+    /// Chooses the target of a fault: a leader half of the time, or else any node.
     fn victim(&mut self) -> usize {
         let cell = match self.sites[0].layout.cells {
             1 => CellId::HOME,
@@ -506,7 +506,7 @@ impl Faults {
         }
     }
 
-    /// What the process does while it is taken down is not on the disk.
+    /// Crashes a node. Writes that it makes while its tasks are dropped do not reach the disk.
     fn crash(&self, sim: &mut Sim<'_>, at: usize, end: End) {
         let site = &self.sites[at];
         let mut folders = lock(&site.folders);
@@ -525,7 +525,7 @@ impl Faults {
         let cell = self.sites[at].votes_in();
         let is_voter = |at: usize| cell.is_some() && self.sites[at].votes_in() == cell;
         let down = (0..self.sites.len()).filter(|at| is_voter(*at) && self.is_down(*at));
-        // One that is alone may be down, too.
+        // The only voter of a cell may crash too.
         let survivable = self.sites[at].layout.minority().max(1);
         !self.is_down(at) && (!is_voter(at) || down.count() < survivable)
     }

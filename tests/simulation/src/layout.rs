@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_protocol::{CellId, NodeId};
 
-/// Ids of replicas start behind those of voters.
+/// Ids of replicas start after those of voters.
 const REPLICAS_FROM: u64 = 0x100;
 /// Each cell has this many ids for its voters, and as many for its replicas.
 const IDS_PER_CELL: u64 = 0x10;
@@ -14,30 +14,30 @@ pub(crate) fn cell_of(node: NodeId) -> CellId {
     CellId(u32::try_from(node.0 % REPLICAS_FROM / IDS_PER_CELL).expect("a handful"))
 }
 
-/// Who there is.
+/// The topology of the simulated cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Layout {
     /// Cells, each in a region of its own.
     pub cells: u64,
-    /// Of each cell: 1, 3 or 5.
+    /// Voters per cell: 1, 3 or 5.
     pub voters: u64,
-    /// Replicas, each in a region of its own. With several cells there are three: one with all copies of the home, one with
+    /// Replicas, each in a region of its own. With several cells there are three: one with all copies of the home cell, one with
     /// copies on demand, and their child.
     pub replicas: u64,
-    /// Whether that child holds all copies, so that only the first replica can feed it.
+    /// Whether the child replica holds all copies, so that only the first replica can feed it.
     pub child_holds_all: bool,
     /// The disk budget of replicas with copies on demand.
     pub copies_disk: Option<u64>,
 }
 
-/// The settings of the nodes. Small bounds lead to rare paths often.
+/// The settings of the nodes. Small limits exercise rare code paths.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tuning {
-    /// Growth of the log after which files are made durable and the log is cut.
+    /// Log growth after which the database files are synced and the log is compacted.
     pub persist_every_bytes: u64,
-    /// Entries of the log kept for voters that were away.
+    /// Log entries retained for lagging voters.
     pub log_entries_kept: u64,
-    /// Bytes of the log kept for them.
+    /// Log bytes retained for lagging voters.
     pub log_bytes_kept: u64,
     /// Bytes kept in memory for replicas that are a little behind.
     pub recent_bytes_max: usize,
@@ -47,18 +47,18 @@ pub struct Tuning {
     pub flush_max: Duration,
     /// Longest wait of a job for a thread.
     pub pause_max: Duration,
-    /// Longest way between voters.
+    /// The maximum latency between the voters of a cell.
     pub near_max: Duration,
-    /// Way to and from replicas and other cells.
+    /// The maximum latency to replicas and other cells.
     pub far: Duration,
-    /// What a client rests between two requests, on average.
+    /// A client's average pause between requests.
     pub rest: Duration,
     /// If it is set, SQLite's connections have only this much memory, and the handles of databases' files close after each use.
     pub crowded_connection_bytes: Option<usize>,
 }
 
 impl Layout {
-    /// Of a seed: mostly three voters.
+    /// Draws a random layout of one cell, usually with three voters.
     pub fn drawn(random: &mut fastrand::Rng) -> Self {
         let voters = match random.u32(..20) {
             0..2 => 1,
@@ -74,7 +74,7 @@ impl Layout {
         }
     }
 
-    /// Of a seed: mostly two cells of three voters.
+    /// Draws a random layout of several cells, usually two of three voters each.
     pub fn drawn_with_cells(random: &mut fastrand::Rng) -> Self {
         let shapes = [(2, 3), (2, 3), (2, 3), (3, 3), (2, 1), (3, 1)];
         let (cells, voters) = shapes[random.usize(..shapes.len())];
@@ -128,7 +128,7 @@ impl Layout {
         }
     }
 
-    /// The hosts of all of them.
+    /// The host names of all voters and replicas.
     pub fn hosts(self) -> Vec<String> {
         self.voters()
             .chain(self.replicas())
@@ -136,14 +136,14 @@ impl Layout {
             .collect()
     }
 
-    /// Voters that may be struck at a time while a majority is left.
+    /// How many voters of a cell can fail while a majority remains.
     pub fn minority(self) -> usize {
         usize::try_from((self.voters - 1) / 2).expect("a handful")
     }
 }
 
 impl Tuning {
-    /// Of a seed.
+    /// Draws random settings.
     pub fn drawn(seed: u64, random: &mut fastrand::Rng) -> Self {
         let mut one_of = |choice: &[u64]| choice[random.usize(..choice.len())];
         Self {
@@ -157,7 +157,7 @@ impl Tuning {
             near_max: Duration::from_millis(one_of(&[5, 10, 40])),
             far: Duration::from_millis(one_of(&[10, 50, 150])),
             rest: Duration::from_millis(one_of(&[200, 400])),
-            // With room for a few, a connection may close during a commit, and stay open after it.
+            // With memory for only a few connections, one may close during a commit, and stay open after it.
             crowded_connection_bytes: match seed % 9 {
                 0 => Some(0),
                 3 => Some(100 << 10),

@@ -51,7 +51,7 @@ impl Machines {
         voters.all(|voter| *voter.power.borrow() == Power::Off)
     }
 
-    /// Starts the voters. Old ones are a violation as soon as they serve.
+    /// Starts the voters. With `are_old` they are outdated, and the monitor reports a violation if they serve.
     pub(crate) fn start(&self, are_old: bool) {
         for voter in &self.voters {
             voter.monitor.set_old(&voter.name, are_old);
@@ -67,7 +67,7 @@ impl Machines {
         Ok(())
     }
 
-    /// Exchanges the disk of each voter with the other one that it has.
+    /// Swaps each voter's disk with the copy from `copy_disks`.
     pub(crate) fn swap_disks(&self) -> anyhow::Result<()> {
         for voter in &self.voters {
             let (own, other) = (voter.disk(), other_disk(voter));
@@ -79,10 +79,10 @@ impl Machines {
         Ok(())
     }
 
-    /// Starts the spare machine with the databases of the voter that has come furthest.
+    /// Starts the spare machine with the databases of the most up-to-date voter.
     ///
-    /// `tidemark recover` takes its epoch from the real clock, so it would not replay. This reads no log. It loses no
-    /// acknowledged write all the same, because a voter that stops writes all that it has applied to its files.
+    /// `tidemark recover` takes its epoch from the real clock, so it would not replay. This function reads no log, but loses no
+    /// acknowledged write, because a voter that stops writes all that it has applied to its files.
     pub(crate) fn recover(&self) -> anyhow::Result<()> {
         let mut disks = Vec::new();
         for voter in &self.voters {

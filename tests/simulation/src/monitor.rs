@@ -31,7 +31,7 @@ fn key(node: &NodeStatus, database: &DatabaseStatus) -> Key {
     (database.uuid, is_catalogue.then(|| cell_of(node.node)))
 }
 
-/// What was seen so far.
+/// Collects the nodes' status reports, and checks invariants on them.
 #[derive(Debug)]
 pub(crate) struct Monitor {
     time: Arc<Time>,
@@ -41,25 +41,25 @@ pub(crate) struct Monitor {
 #[derive(Debug, Default)]
 struct Seen {
     violation: Option<String>,
-    /// Who led each term.
+    /// The leader of each term.
     leaders: BTreeMap<(CellId, Term), NodeId>,
     has_cells: bool,
     /// The highest cell that has joined.
     joined: u32,
     owners: Owners,
-    /// The hosts of old voters. Their terms and states are not the cell's.
+    /// The hosts of replaced or outdated voters. Their terms and states are not compared with the cell's.
     old: BTreeSet<String>,
     /// The UUIDs of the databases whose replication a client has turned off and on.
     refetched: BTreeSet<String>,
     /// Whether the clients have ended.
     is_resting: bool,
-    /// The content of each state.
+    /// The checksum of each state.
     states: HashMap<(Key, Epoch, Seq), StateChecksum>,
-    /// What each node said last in this life.
+    /// Each node's latest status since its last restart.
     last: BTreeMap<String, NodeStatus>,
-    /// The hosts whose disk has refused a change in this life.
+    /// The hosts whose disk has failed a write since their last restart.
     refused: BTreeSet<String>,
-    /// Hash of everything that was seen: two runs of a seed have the same.
+    /// A hash of all events, equal for every run of a seed.
     trace: u64,
     looks: u64,
 }
@@ -79,7 +79,7 @@ impl Monitor {
         &self.time
     }
 
-    /// A host's node tells of itself.
+    /// Records and checks a node's status report.
     pub(crate) fn saw(&self, host: &str, status: NodeStatus) {
         let mut seen = self.lock();
         seen.looks += 1;
@@ -101,7 +101,7 @@ impl Monitor {
         }
     }
 
-    /// Notes that a host's disk has refused a change. Until it restarts, its node may close copies.
+    /// Records that a host's disk has failed a write. Until it restarts, its node may close copies.
     pub(crate) fn disk_refused(&self, host: &str) {
         self.lock().refused.insert(host.to_owned());
     }
@@ -148,21 +148,21 @@ impl Monitor {
         self.lock().owners.moves
     }
 
-    /// Something happened that belongs to the trace.
+    /// Logs an event, and adds it to the trace hash.
     pub(crate) fn note(&self, what: &str) {
         let line = format!("{} {what}\n", self.time.ms());
         tracing::info!(target: "simulation", ms = self.time.ms(), "{what}");
         self.lock().trace(&line);
     }
 
-    /// A new life of a host begins.
+    /// Clears the per-process state of a host that has crashed.
     pub(crate) fn crashed(&self, host: &str) {
         let mut seen = self.lock();
         seen.last.remove(host);
         seen.refused.remove(host);
     }
 
-    /// Something is wrong that was found elsewhere.
+    /// Records a violation that was found outside the monitor.
     pub(crate) fn violate(&self, violation: &str) {
         let violation = format!("{} ms: {violation}", self.time.ms());
         self.lock().violate(violation);
@@ -172,12 +172,12 @@ impl Monitor {
         self.lock().violation.clone()
     }
 
-    /// What each node that lives said last.
+    /// The latest status of each running node.
     pub(crate) fn last(&self) -> BTreeMap<String, NodeStatus> {
         self.lock().last.clone()
     }
 
-    /// The host of the node that leads the newest term, if one says so.
+    /// The host that reports itself as the cell's leader in the highest term, if any.
     pub(crate) fn leader(&self, cell: CellId) -> Option<String> {
         let seen = self.lock();
         let leading = seen
@@ -188,7 +188,7 @@ impl Monitor {
         newest.map(|(host, _)| host.clone())
     }
 
-    /// Hash of all that was seen.
+    /// The hash of all events so far.
     pub(crate) fn trace(&self) -> u64 {
         self.lock().trace
     }
@@ -261,15 +261,15 @@ impl Seen {
         }
         for old in &before.databases {
             let new = status.databases.iter().find(|new| new.uuid == old.uuid);
-            // A copy begins empty each time that it is fetched. The clients would notice if it were read so.
+            // A refetched copy starts empty. The clients' checks would catch a read of that empty state.
             let was_dropped =
                 status.role == Role::Replica && self.refetched.contains(&old.uuid.to_string());
-            // So does one that is closed because its disk failed.
+            // A copy that was closed after a disk error also appears empty.
             let may_be_empty = self.has_cells || was_dropped || self.refused.contains(host);
             let is_fetched_anew =
                 |it: &&DatabaseStatus| may_be_empty && it.position.seq == Seq::ZERO;
-            // Until the log has repaired such a copy, it answers nothing, and reports its last checkpoint. Before it was opened, it
-            // reported the manifest's position, which a synced WAL may have taken further.
+            // A copy at no known position serves nothing until the log repairs it, and reports its last checkpoint. Before it was
+            // opened, it reported the manifest's position, which a synced WAL may have taken further.
             let is_unidentified = |it: &&DatabaseStatus| {
                 (it.damaged.as_ref()).is_some_and(|why| why.contains("at no known position"))
             };
@@ -284,7 +284,7 @@ impl Seen {
     }
 }
 
-/// Whether each node has what its cell's leader has, if it holds all of that, and no copy that differs from its owner's.
+/// Whether all nodes have converged: each copy is at its leader's position, and nodes that should hold all databases do.
 pub(crate) fn agree(last: &BTreeMap<String, NodeStatus>, layout: Layout) -> bool {
     let state = |database: &DatabaseStatus| (database.uuid, database.position);
     let states = |status: &NodeStatus| Vec::from_iter(status.databases.iter().map(state));

@@ -1,4 +1,4 @@
-//! One life of a node: what `tidemark primary` and `tidemark replica` do, on a simulated host.
+//! Runs a node on a simulated host, as `tidemark primary` and `tidemark replica` do.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -29,14 +29,14 @@ use crate::world::net::{PORT, SimConnector, SimListener};
 use crate::world::scheduler::{Scheduler, SimThreads};
 use crate::world::time::{SeededRandom, SkewedClock, Time};
 
-/// How often a node is looked at.
+/// How often a node's status is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How often a voter with a wrong clock looks for expired history.
 const SWEEP_EVERY: Duration = Duration::from_secs(7);
-/// What the nodes show each other.
+/// The cluster secret.
 pub(crate) const SECRET: &str = "simulated";
 
-/// A host and what lasts longer than one life of its node.
+/// A simulated host, with the state that survives restarts of its node.
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) role: Role,
@@ -46,7 +46,7 @@ pub(crate) struct Site {
     pub(crate) region: Region,
     pub(crate) incarnation: Incarnation,
     pub(crate) folders: Mutex<Folders>,
-    /// What encrypts its files.
+    /// The key that encrypts the node's files.
     pub(crate) key: Option<DataKey>,
     pub(crate) power: watch::Sender<Power>,
     pub(crate) connector: SimConnector,
@@ -68,18 +68,18 @@ pub(crate) fn url(name: &str) -> String {
 }
 
 impl Site {
-    /// The cell in which it votes.
+    /// The node's cell, if the node is a voter.
     pub(crate) fn votes_in(&self) -> Option<CellId> {
         (self.role == Role::Primary).then(|| cell_of(self.node))
     }
 
-    /// The folder that is its disk now.
+    /// The folder that currently serves as the node's disk.
     pub(crate) fn disk(&self) -> std::path::PathBuf {
         let folders = self.folders.lock();
         folders.unwrap_or_else(PoisonError::into_inner).now()
     }
 
-    /// Returns its folder on this disk, as its node sees it.
+    /// Returns the node's data directory on `disk`, encrypted if the node has a key.
     pub(crate) fn data_on(&self, disk: impl Disk) -> DiskPath {
         let plain = DiskPath::new(Arc::new(disk), self.disk());
         match &self.key {
@@ -93,7 +93,7 @@ impl Site {
         random.fork()
     }
 
-    /// Begins with the files that are there and goes on until the host crashes, or the node cannot go on.
+    /// Starts the node on its existing files, and runs it until the host crashes or the node fails.
     pub(crate) async fn live(self: Arc<Self>) -> anyhow::Result<()> {
         let mut power = self.power.subscribe();
         power.wait_for(|power| *power != Power::Off).await?;
@@ -139,7 +139,7 @@ impl Site {
         Ok(())
     }
 
-    /// Small tables come in parts and fall out of the buffer. The sizes differ between nodes, because no cursor may depend on them.
+    /// Tiny limits, so that even small tables are split into parts and evicted. They vary by node: no cursor may depend on them.
     fn watch_bounds(&self, folder: DiskPath) -> (ChangesConfig, QueriesConfig) {
         let mut random = fastrand::Rng::with_seed((self.incarnation.0 >> 64) as u64);
         let changes = ChangesConfig {
@@ -150,7 +150,7 @@ impl Site {
             linger: Duration::from_secs(random.u64(..30)),
             ..ChangesConfig::new(folder)
         };
-        // The speed of the machine must not count.
+        // The run must not depend on the real machine's speed.
         let queries = QueriesConfig {
             turn: Duration::ZERO,
             live_run_max: Duration::from_secs(5),
@@ -220,7 +220,7 @@ impl Site {
         };
         (sizes.sql_connection_bytes, sizes.file_handles) = (connection_bytes, 100_000);
         let budget = Budget::new(sizes);
-        // Other databases seem to hold their whole share of the handles for good.
+        // Leak the databases' whole share of file handles, as if other databases held it.
         let handles = &budget.file_handles;
         let share = handles.share_of_databases();
         std::mem::forget(handles.databases.reserve_anyway(Holder::NODE, share));

@@ -1,4 +1,4 @@
-//! One run: a cluster of a seed, from its first start to the verdict.
+//! One simulation run, from starting the cluster to checking the results.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,13 +26,13 @@ use crate::world::net::SimConnector;
 use crate::world::scheduler::Scheduler;
 use crate::world::time::Time;
 
-/// Time between two looks at the network: what is shorter than this happens at once.
+/// The simulation's time step. Shorter delays are not distinguished.
 const TICK: Duration = Duration::from_millis(5);
 /// Time under faults.
 const WORK_MS: std::ops::Range<u64> = 60_000..180_000;
-/// Time for everything else, at most.
+/// The time limit for all phases other than fault injection.
 const REST_MAX: Duration = Duration::from_secs(600);
-/// Segments on their way per connection.
+/// The most TCP segments in flight per connection.
 const SEGMENTS_MAX: usize = 4096;
 /// Host of all clients.
 const CLIENTS: &str = "clients";
@@ -41,35 +41,35 @@ const CELL_REGIONS: [&str; 3] = ["ENAM", "EEUR", "WNAM"];
 /// Regions of replicas.
 const REGIONS: [&str; 3] = ["WEUR", "APAC", "OC"];
 
-/// What is decided besides the seed.
+/// The options of a run, besides its seed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Options {
     /// Whether the cluster has several cells, moves, copies on demand and parents.
     pub cells: bool,
     /// Whether clients also follow changes and live queries.
     pub changes: bool,
-    /// Points of the product that break it on purpose.
+    /// The sabotage points (deliberate bugs) to enable.
     pub broken: Vec<String>,
     /// What may happen to disks, besides being slow.
     pub disk_faults: Vec<DiskFault>,
     /// Whether each node encrypts its files.
     pub keys: bool,
-    /// Time under faults. `None`: of the seed.
+    /// How long faults are injected. With `None` the seed decides.
     pub work: Option<Duration>,
-    /// Clients that begin to write and forget to commit: instead of faults, it is looked at what they cost.
+    /// The number of clients that write and never commit. If nonzero, the run checks the delay that they cause, without faults.
     pub forgetful: u32,
     /// Whether leaders are killed or hang, one after another, instead of all other faults.
     pub failovers: bool,
 }
 
-/// What became of a run.
+/// The result of a run.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Its seed.
+    /// The run's seed.
     pub seed: u64,
-    /// How long it took, by the clock of the simulation.
+    /// The run's duration in simulated time.
     pub simulated_ms: u64,
-    /// Voters and replicas.
+    /// The numbers of voters and of replicas.
     pub nodes: [u64; 2],
     /// How often each kind of fault happened.
     pub faults: BTreeMap<String, u64>,
@@ -77,11 +77,11 @@ pub struct Outcome {
     pub terms: usize,
     /// Moves that the monitor saw.
     pub moves: u64,
-    /// What clients did.
+    /// A summary of the clients' history.
     pub clients: String,
-    /// Hash of all that was seen: the same for every run of the seed.
+    /// A hash of all events, equal for every run of the seed.
     pub trace: u64,
-    /// The first thing that was wrong.
+    /// The first violation, if any.
     pub violation: Option<String>,
 }
 
@@ -89,7 +89,7 @@ pub struct Outcome {
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
 static HOOK: OnceLock<()> = OnceLock::new();
 
-/// Runs the cluster of `seed`. Once in a process: whatever a process counts, such as the seeds of hash maps, goes on.
+/// Runs the cluster of `seed`. Call it only once per process: global state, such as hash map seeds, is not reset.
 pub fn run(seed: u64, options: &Options) -> Outcome {
     watch_panics();
     for point in &options.broken {
@@ -136,7 +136,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
             async move {
                 let ended = Arc::clone(&site).live().await;
                 if lock(&site.health).has_refused {
-                    // It is started again when the fault ends.
+                    // A node may exit after a disk error. It is restarted when the fault ends.
                     site.monitor.crashed(&site.name);
                     return Ok(());
                 }
@@ -213,7 +213,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         violation: monitor.violation(),
     };
     drop(summary);
-    // The process is about to end: nobody takes the nodes down.
+    // Skip shutting down the nodes: the process is about to exit.
     std::mem::forget(sim);
     outcome
 }
@@ -224,7 +224,7 @@ struct Runner<'a> {
     table: Arc<Table>,
     monitor: Arc<Monitor>,
     time: Arc<Time>,
-    /// When the faults end, once clients work.
+    /// When fault injection ends. Set when the clients start.
     work_until: Option<u64>,
 }
 
@@ -321,9 +321,9 @@ fn sites(
     all.map(site).collect()
 }
 
-/// A folder for all disks, in memory if there is a file system there.
+/// Creates a folder for all disks, in `/dev/shm` if that exists.
 fn root() -> tempfile::TempDir {
-    // The engine resolves links, and a simulated disk must still know its own paths.
+    // Canonicalize: the engine resolves symlinks, and a simulated disk must still recognize the resulting paths.
     let places = [PathBuf::from("/dev/shm"), std::env::temp_dir()];
     let place = places.iter().find_map(|it| it.canonicalize().ok());
     let prefix = format!("tidemark-sim-{}-", std::process::id());

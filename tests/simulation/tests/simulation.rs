@@ -1,4 +1,4 @@
-//! The longer simulations of the gate.
+//! The longer simulations that CI runs.
 
 #[path = "it/program.rs"]
 mod program;
@@ -12,7 +12,7 @@ fn clusters_of_fixed_seeds_keep_what_they_promise() {
     assert!(succeeded, "{text}");
 }
 
-/// Another seed each time, printed, unless `TIDEMARK_SEED` says which.
+/// Uses and prints a random seed, unless `TIDEMARK_SEED` is set.
 #[test]
 fn clusters_of_random_seeds_keep_what_they_promise() {
     let seed = std::env::var("TIDEMARK_SEED").ok();
@@ -24,7 +24,7 @@ fn clusters_of_random_seeds_keep_what_they_promise() {
     assert!(succeeded, "{text}");
 }
 
-/// Whatever a violation is found by can be looked at again.
+/// Runs are deterministic, so every violation can be reproduced from its seed.
 #[test]
 fn a_seed_replays() {
     for seed in ["3", "4"] {
@@ -99,7 +99,7 @@ fn clusters_of_several_cells_keep_what_they_promise_with_faults_of_disks() {
     assert!(succeeded, "{text}");
 }
 
-/// The manual says what they cost: one write waits for 5 s, the next for half of that, and so on, down to half a second.
+/// The manual states the cost of abandoned transactions: one write waits 5 s, the next half as long, down to 0.5 s.
 #[test]
 fn two_hundred_clients_that_forget_to_commit_cost_the_stated_seconds_and_no_more() {
     for seed in ["3", "4"] {
@@ -108,7 +108,7 @@ fn two_hundred_clients_that_forget_to_commit_cost_the_stated_seconds_and_no_more
     }
 }
 
-/// A simulation that finds nothing proves nothing.
+/// Enables the deliberate bug at `point`, and checks that the simulation detects it.
 #[track_caller]
 fn check_found(point: &str, words: &[&str]) {
     check_found_with(&[], point, words);
@@ -170,7 +170,7 @@ fn a_checkpoint_that_is_not_synced_is_found() {
     );
 }
 
-/// How it shows that two cells have served one database.
+/// Messages that show that two cells have served the same database.
 const TWO_OWNERS: &[&str] = &[
     "lost",
     "LOST_BOOKMARK",

@@ -58,7 +58,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         duration: arguments.duration,
         epoch: arguments.epoch,
         warm_up: arguments.warm_up,
-        // It lives as long as the program.
+        // Leaking is fine: the name is needed until the program exits.
         saboteur: arguments.saboteur.map(|name| &*name.leak()),
     };
     let path = arguments.report;
@@ -79,7 +79,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Replaces the file at once, so that a reader finds a whole report.
+/// Replaces the file atomically, so that a reader finds a whole report.
 fn write(report: &Report, path: &std::path::Path) -> anyhow::Result<()> {
     let text = serde_json::to_string_pretty(report)?;
     let beside = path.with_extension("new");

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::write_script;
 use crate::node::Node;
 
-/// Longest that a process may take to hear of a fault, in seconds.
+/// The timeout for sending a libfiu command to a process, in seconds.
 const TOLD_WITHIN_S: &str = "20";
 
 /// A way to start nodes whose calls can be made to fail.
@@ -20,7 +20,7 @@ pub struct FailingCalls {
     directory: TempDir,
 }
 
-/// A call, or several of a kind.
+/// A libc function that can be made to fail. Each variant lists the files that it is used on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Call {
     /// `fdatasync`: the log.
@@ -35,7 +35,7 @@ pub enum Call {
     Rename,
 }
 
-/// What it fails with.
+/// The error that a failing call returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Errno {
     /// `EIO`
@@ -52,8 +52,7 @@ impl FailingCalls {
         tidemark_skip::is_installed("fiu-ctrl")
     }
 
-    /// For nodes of `program`. Each checkpoints after `checkpoint_every` of log, a size as the command line
-    /// takes it.
+    /// Writes a wrapper script for `program`. Nodes checkpoint after `checkpoint_every` of log, a size in command line syntax.
     pub fn new(program: &str, checkpoint_every: &str) -> Self {
         let directory = tempfile::Builder::new()
             .prefix("tidemark-faults-")
@@ -73,12 +72,12 @@ impl FailingCalls {
         faults
     }
 
-    /// What to start in place of the node's program.
+    /// The wrapper script, to start instead of the node's program.
     pub fn program(&self) -> String {
         self.script().to_string_lossy().into_owned()
     }
 
-    /// From now on, all these calls of this node's process fail. A new process is well again.
+    /// Makes every `call` of the node's process fail from now on. A restart clears the fault.
     pub fn fail(&self, node: &Node, call: Call, error: Errno) {
         self.tell(node, &command(call, error));
     }
@@ -101,7 +100,7 @@ impl FailingCalls {
         );
     }
 
-    /// Whether processes that are started from now on find the disk failing, and how.
+    /// Sets or clears a fault that new processes have from their start.
     pub fn fail_from_start(&self, fault: Option<(Call, Errno)>) {
         let text = fault.map_or_else(String::new, |(call, error)| command(call, error));
         std::fs::write(self.fault_file(), text).expect("write the fault");
@@ -130,7 +129,7 @@ fn point(call: Call) -> &'static str {
     }
 }
 
-/// As libfiu's remote control takes it.
+/// Formats the `fiu-ctrl` command that enables a fault.
 fn command(call: Call, error: Errno) -> String {
     // libfiu takes the value for errno from its "failure information".
     let errno = match error {

@@ -21,22 +21,22 @@ use super::write_script;
 use crate::cell::{Cell, Layout};
 use crate::node::Node;
 
-/// The kernel keeps nothing: what it showed before the power failed would not be true after.
+/// Disables the kernel's metadata cache, which would be stale after a power failure.
 const NO_TIME: Duration = Duration::ZERO;
 const BLOCK_BYTES: u32 = 4096;
-/// What a sync takes, as on a disk: time in which the power can fail.
+/// The simulated duration of a sync, so that the power can fail during one.
 const SYNC_TAKES: Duration = Duration::from_millis(3);
-/// So that others are served meanwhile.
+/// Several FUSE threads, so that a slow sync does not block other requests.
 const THREADS: usize = 4;
-/// Room that the disks say they have.
+/// The size and free space that each disk reports, in blocks.
 const BLOCKS: u64 = 1 << 20;
 
-/// A cell under whose nodes the power can fail.
+/// A cell whose nodes can lose power.
 #[derive(Debug)]
 pub struct PoweredCell {
     /// The cell.
     pub cell: Cell,
-    // After the cell: the processes go first.
+    // Declared after `cell`, so that the processes are killed before their disks are unmounted.
     disks: Vec<Disk>,
     _directory: TempDir,
 }
@@ -50,7 +50,7 @@ struct Disk {
 }
 
 impl PoweredCell {
-    /// Returns whether file systems can be served here. Reports a skip if they cannot.
+    /// Returns whether FUSE file systems can be mounted here. Reports a skip if they cannot.
     pub fn available() -> bool {
         let directory = tempfile::tempdir().expect("make a temporary directory");
         match Disk::mount(directory.path()) {
@@ -62,7 +62,7 @@ impl PoweredCell {
         }
     }
 
-    /// Starts what `layout` says, and waits until all are ready.
+    /// Starts the nodes of `layout`, and waits until all are ready.
     pub async fn start(program: &str, layout: Layout) -> Self {
         let directory = tempfile::Builder::new()
             .prefix("tidemark-powered-")
@@ -94,7 +94,7 @@ impl PoweredCell {
         }
     }
 
-    /// The power of this node fails: the process is gone, and of what it had not synced all that had not reached the disk.
+    /// Cuts a voter's power: kills its process, and discards a random part of its unsynced writes.
     pub fn fail(&mut self, voter: usize, random: &mut fastrand::Rng) -> Lost {
         let node = &mut self.cell.voters[voter];
         node.kill();
@@ -102,7 +102,7 @@ impl PoweredCell {
         disk.content().fail(random)
     }
 
-    /// The power of all nodes fails.
+    /// Cuts the power of all nodes.
     pub fn fail_all(&mut self, random: &mut fastrand::Rng) -> Vec<Lost> {
         self.cell.nodes_mut().for_each(Node::kill);
         let disks = self.disks.iter();
@@ -139,7 +139,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // A process that ends may have it in use for a moment; there is nobody left to tell of an error.
+        // Unmount lazily, because an exiting process may still use the disk. `drop` cannot report errors.
         let _ = std::process::Command::new("umount")
             .arg("-l")
             .arg(&self.path)
@@ -148,7 +148,7 @@ impl Drop for Disk {
     }
 }
 
-/// What the kernel is served.
+/// Serves the in-memory disk through FUSE.
 struct Served(Arc<Mutex<Volatile>>);
 
 impl Served {

@@ -12,13 +12,13 @@ use super::write_script;
 use crate::cell::{Cell, Layout};
 use crate::node::Node;
 
-/// What takes the room on a full disk.
+/// The name of the file that fills a disk.
 const BALLAST: &str = "ballast";
 
 /// A cell whose nodes' files are on small file systems.
 #[derive(Debug)]
 pub struct SmallDiskCell {
-    // First: its directories can only go when nothing is mounted on them.
+    // Declared first: the disks must be unmounted before the cell removes its directories.
     _disks: SmallDisks,
     /// The cell.
     pub cell: Cell,
@@ -48,7 +48,7 @@ impl SmallDiskCell {
         mounted
     }
 
-    /// Starts what `layout` says with `mib` MiB of disk each, and waits until all are ready.
+    /// Starts the nodes of `layout` with `mib` MiB of disk each, and waits until all are ready.
     pub async fn start(program: &str, layout: Layout, mib: u32) -> Self {
         let disks = SmallDisks::in_memory(program, mib);
         let cell = Cell::of(&disks.program(), layout).await;
@@ -58,7 +58,7 @@ impl SmallDiskCell {
         }
     }
 
-    /// Takes all the room that is left on this node's disk.
+    /// Uses up all free space on the node's disk.
     pub fn fill(node: &Node) {
         let mut ballast = OpenOptions::new()
             .create(true)
@@ -76,7 +76,7 @@ impl SmallDiskCell {
         }
     }
 
-    /// Takes all the room but this many MiB.
+    /// Fills the node's disk until `mib` MiB are free.
     pub fn leave(node: &Node, mib: u64) {
         let disk = rustix::fs::statvfs(node.data()).expect("measure the disk");
         let bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(mib << 20);
@@ -86,9 +86,9 @@ impl SmallDiskCell {
         }
     }
 
-    /// Gives the room back.
+    /// Frees the space that `fill` or `leave` took.
     pub fn free(node: &Node) {
-        // Emptied first: a process that ends could otherwise still hold the room.
+        // Truncate first: an exiting process could otherwise keep the space allocated.
         File::create(ballast(node)).expect("empty the ballast");
         std::fs::remove_file(ballast(node)).expect("remove the ballast");
     }
@@ -101,7 +101,7 @@ impl SmallDisks {
         Self::mounted_by(&mount, program)
     }
 
-    /// Like [`Self::in_memory`], with plenty of space for only so many files and directories.
+    /// Like [`Self::in_memory`], with plenty of space, but only `inodes` files and directories.
     pub fn with_inodes(program: &str, inodes: u32) -> Self {
         let mount =
             format!(r#"mount -t tmpfs -o size=400m,nr_inodes={inodes} tidemark-test "$data""#);
@@ -155,7 +155,7 @@ impl SmallDisks {
             .into_owned()
     }
 
-    /// The file with the paths, one a line.
+    /// The file that lists the mount points, one per line.
     fn list(&self) -> PathBuf {
         self.directory.path().join("list")
     }
@@ -177,6 +177,6 @@ fn ballast(node: &Node) -> PathBuf {
 }
 
 fn unmount(path: &Path) {
-    // There is nobody left to tell of an error.
+    // Best-effort cleanup, so errors are ignored.
     let _ = Command::new("umount").arg("-l").arg(path).status();
 }

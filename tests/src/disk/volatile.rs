@@ -9,26 +9,26 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ffi::{OsStr, OsString};
 
-/// What a disk writes whole or not at all.
+/// The size of an atomic disk write.
 const SECTOR_BYTES: usize = 512;
-/// Changes that wait for a sync in a file, above which the oldest reach the disk by themselves.
+/// The most unsynced changes per file. Beyond that, the oldest become durable without a sync.
 const PENDING_MAX: usize = 8192;
 
-/// The number of a file or directory.
+/// An inode number.
 pub(super) type Ino = u64;
 /// The top directory.
 pub(super) const ROOT: Ino = 1;
 
 type Names = BTreeMap<OsString, Ino>;
 
-/// All files.
+/// An in-memory file system that can lose its unsynced changes.
 #[derive(Debug)]
 pub(super) struct Volatile {
     files: HashMap<Ino, File>,
     directories: HashMap<Ino, Names>,
-    /// The names as they are on the disk.
+    /// The durable directory entries.
     kept: HashMap<Ino, Names>,
-    /// What was done to names since.
+    /// The unsynced directory changes.
     pending: VecDeque<Naming>,
     next: Ino,
 }
@@ -37,9 +37,9 @@ pub(super) struct Volatile {
 #[derive(Clone, Debug, Default)]
 struct File {
     now: Vec<u8>,
-    /// As it is on the disk.
+    /// The durable content.
     kept: Vec<u8>,
-    /// What was done to it since.
+    /// The unsynced changes.
     pending: VecDeque<Change>,
 }
 
@@ -49,7 +49,7 @@ enum Change {
     Length(usize),
 }
 
-/// A change of names. What a name stood for before is gone.
+/// A directory change. It replaces any existing entry of the same name.
 #[derive(Clone, Debug)]
 enum Naming {
     Directory(Ino),
@@ -61,16 +61,16 @@ enum Naming {
 /// What was lost when the power failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Lost {
-    /// Changes of files that are gone as if they had never been.
+    /// File changes that were lost completely.
     pub changes: u64,
-    /// Writes of which some sectors are there.
+    /// Writes of which only some sectors survived.
     pub torn: u64,
-    /// Names that are as before.
+    /// Directory changes that were lost.
     pub names: u64,
 }
 
 impl Lost {
-    /// Counts what another failure took.
+    /// Adds the losses of another power failure.
     pub fn add(&mut self, other: Self) {
         let Self {
             changes,
@@ -132,7 +132,7 @@ impl Volatile {
         self.name(Naming::Remove(directory, name.to_owned()));
     }
 
-    /// Gives a file another name, in the place of what had it. False if there is none of the first name.
+    /// Renames a file, replacing any at `to`. Returns false if `from` does not exist.
     pub(super) fn rename(&mut self, from: (Ino, &OsStr), to: (Ino, &OsStr)) -> bool {
         let Some(ino) = self.look_up(from.0, from.1) else {
             return false;
@@ -158,7 +158,7 @@ impl Volatile {
         self.change(ino, Change::Write(offset, bytes.to_owned()))
     }
 
-    /// Cuts a file off, or makes it longer by zeros. False if there is none.
+    /// Truncates a file, or extends it with zeros. Returns false if it does not exist.
     pub(super) fn set_length(&mut self, ino: Ino, length: usize) -> bool {
         self.change(ino, Change::Length(length))
     }
@@ -204,7 +204,7 @@ impl Volatile {
         }
     }
 
-    /// The power fails: what is there now is what had reached the disk.
+    /// Simulates a power failure: a random part of the unsynced changes is lost.
     pub(super) fn fail(&mut self, random: &mut fastrand::Rng) -> Lost {
         let mut lost = Lost::default();
         let names = random.usize(0..=self.pending.len());
@@ -213,12 +213,12 @@ impl Volatile {
             naming.apply(&mut self.kept);
         }
         self.directories = self.kept.clone();
-        // The same disk at another time: next to nothing, half of it, or nearly all had reached it.
+        // The probability that an unsynced change survives varies from one failure to the next.
         let chance = random.choice([0.0, 0.1, 0.5, 0.9]).unwrap_or(0.0);
         let named: Vec<_> = self.kept.values().flat_map(BTreeMap::values).collect();
         let named: std::collections::HashSet<_> = named.into_iter().copied().collect();
         self.files.retain(|ino, _| named.contains(ino));
-        // In the order of their numbers: the seed says what becomes of each.
+        // Sort by inode, so that the result depends only on the seed.
         let mut files: Vec<_> = self.files.iter_mut().collect();
         files.sort_unstable_by_key(|(ino, _)| **ino);
         for (_, file) in files {
@@ -246,7 +246,7 @@ impl Change {
         }
     }
 
-    /// Applies what had reached the disk of it.
+    /// Randomly applies all, part or none of this change.
     fn survive(
         self,
         content: &mut Vec<u8>,
@@ -258,7 +258,7 @@ impl Change {
         if fate < chance {
             return self.apply(content);
         }
-        // Of those that do not survive whole a quarter does in part.
+        // A quarter of the writes that do not survive whole are torn.
         if let Self::Write(offset, bytes) = &self
             && random.u8(..4) == 0
         {
@@ -268,7 +268,7 @@ impl Change {
             }
             let mut at = 0;
             while at < bytes.len() {
-                // Sectors lie where they lie in the file.
+                // Sector boundaries are relative to the file, not to the write.
                 let end = ((offset + at) / SECTOR_BYTES + 1) * SECTOR_BYTES - offset;
                 let end = end.min(bytes.len());
                 if random.bool() {
@@ -319,7 +319,7 @@ mod tests {
         Some(disk.read(ino, 0, usize::MAX).unwrap().to_owned())
     }
 
-    /// All that becomes of a disk, over many seeds.
+    /// Returns the possible contents of a file after a power failure, over many seeds.
     fn fates(make: impl Fn(&mut Volatile), text: &str) -> Vec<Option<Vec<u8>>> {
         let mut fates: Vec<_> = (0..500)
             .map(|seed| {

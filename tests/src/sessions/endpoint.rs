@@ -6,28 +6,28 @@ use tidemark_protocol::{Bookmark, FailureKind, headers};
 use super::DATABASE;
 use crate::api::{Api, Reply};
 
-/// One of them.
+/// An HTTP endpoint for SQL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Endpoint {
     /// D1's REST API, with sessions as Tidemark adds them to it.
     Rest,
-    /// What a Worker's binding speaks.
+    /// The protocol of a Cloudflare Worker's D1 binding.
     Binding,
 }
 
 /// An answer.
 pub(super) struct Answer {
-    /// Whole numbers are all that the statements return.
+    /// The rows. The test's statements return only integers.
     pub(super) rows: Vec<Vec<u64>>,
     pub(super) bookmark: Bookmark,
-    /// The id of the node that ran it.
+    /// The id of the node that ran the statement.
     pub(super) node: String,
 }
 
-/// What was said instead.
+/// A failed request.
 pub(super) struct Refused {
     pub(super) reason: String,
-    /// Whether the statement may have been run all the same.
+    /// Whether the statement may have run anyway.
     pub(super) in_doubt: bool,
 }
 

@@ -10,25 +10,25 @@ use crate::api::Api;
 use crate::history::{Acknowledgement, Entry, Fate, Read, Recorder, Write};
 
 const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";
-/// Rows that a read looks at.
+/// The query of every read.
 const NEWEST: &str = "SELECT place, value FROM entries ORDER BY place DESC LIMIT 8";
-/// Values per requester: each has its own.
+/// The size of each requester's private range of values.
 const VALUES_MAX: u64 = 1_000_000;
 /// Reads per write, on average.
 const READS: u32 = 3;
-/// One read in so many over the REST API would rather fail than be late.
+/// One in this many REST reads has a short deadline, and fails instead of being forwarded.
 const IMPATIENT: u32 = 8;
 const IMPATIENCE: [(&str, &str); 2] = [
     ("tidemark-deadline", "200ms"),
     ("tidemark-on-miss", "error"),
 ];
-/// What all others allow: several round trips on the longest way, and not for ever when nothing flows.
+/// The deadline of all other requests: several round trips on the slowest link.
 const PATIENCE: [(&str, &str); 1] = [("tidemark-deadline", "2s")];
 
 /// A client that does one thing at a time, in a session that may have others.
 pub(super) struct Requester {
     pub(super) session: u32,
-    /// Its own, among those of all sessions.
+    /// Unique among the requesters of all sessions.
     pub(super) number: u32,
     pub(super) endpoints: &'static [Endpoint],
     pub(super) token: Arc<Token>,
@@ -67,8 +67,8 @@ impl Requester {
         }
     }
 
-    // What is answered before another request begins must be in the token that that one takes: so the
-    // beginning is noted before the token is taken, and the end after it was given back.
+    // A request's token must include every response recorded before its start. So record the start time before reading the token, and
+    // the end time after updating it.
 
     async fn write(&mut self, endpoint: Endpoint, node: &Api, value: u64) {
         let invoked = self.recorder.now();

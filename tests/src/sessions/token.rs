@@ -8,8 +8,8 @@ use crate::history::Asked;
 const ANYTHING: &str = "first-unconstrained";
 const EVERYTHING: &str = "first-primary";
 
-/// A session's token, by the rules of Cloudflare's client: a constraint until the first answer, then the
-/// greatest bookmark. Text order is age order.
+/// A session's token, by the rules of Cloudflare's client: a constraint until the first answer, then the greatest bookmark. Newer
+/// bookmarks compare greater as text.
 #[derive(Debug)]
 pub(super) struct Token {
     keeps: bool,
@@ -17,7 +17,7 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// Of a session that begins with everything there is, or with anything.
+    /// Starts with `first-primary` if `everything` is set, and otherwise with `first-unconstrained`.
     pub(super) fn new(everything: bool) -> Self {
         let start = if everything { EVERYTHING } else { ANYTHING };
         Self {
@@ -26,7 +26,7 @@ impl Token {
         }
     }
 
-    /// Of a client that forgets each answer.
+    /// A token that ignores all bookmarks, for the control clients.
     pub(super) fn careless() -> Self {
         Self {
             keeps: false,
@@ -34,7 +34,7 @@ impl Token {
         }
     }
 
-    /// What the next request carries, and what that asks for.
+    /// Returns the token for the next request, and the freshness that it requests.
     pub(super) fn now(&self) -> (String, Asked) {
         let text = self.now.lock().clone();
         let asked = match &*text {
@@ -48,7 +48,7 @@ impl Token {
         (text, asked)
     }
 
-    /// An answer came with this one.
+    /// Records a response's bookmark.
     pub(super) fn observe(&self, bookmark: &Bookmark) {
         if !self.keeps {
             return;

@@ -14,12 +14,12 @@ use crate::node::Node;
 use crate::workload::{DATABASE, Epoch, Table, Workload, agreed_rows};
 use crate::{agreement, wait};
 
-/// Time for anything that must come about on a busy machine.
+/// The timeout of every wait, generous for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Longest time between two faults, and of one.
+/// The longest pause between two faults, and the longest fault.
 const PEACE_MAX: Duration = Duration::from_secs(4);
 const FAULT_MAX: Duration = Duration::from_secs(6);
-/// How often clients are looked at.
+/// How often to check that all clients still run.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// What an epoch works on.
@@ -32,8 +32,8 @@ pub(super) struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Goes through it. `last` is the last state of the epoch before, which none of this may precede. Returns the
-    /// next epoch, and the last state of this.
+    /// Runs one epoch. No response may be older than `last`, the previous epoch's final state. Returns the next epoch, and this one's
+    /// final state.
     pub(super) async fn through(
         mut self,
         epoch: Epoch,
@@ -66,8 +66,8 @@ impl Run<'_> {
         (next, Some(reached))
     }
 
-    /// One fault after another, and progress during and after each. Returns when each was, from the beginning of
-    /// the clients' work, and what.
+    /// Injects one fault after another, and requires progress during and after each. Returns each fault's name and its time since the
+    /// workload started.
     async fn faults(
         &mut self,
         mut workload: Workload,
@@ -103,7 +103,7 @@ impl Run<'_> {
         (workload, struck)
     }
 
-    /// Lets some time pass, during which every client must go on.
+    /// Waits for a random time, and panics if a client ends meanwhile.
     async fn rest(&mut self, workload: &mut Workload, at_most: Duration) {
         let until = Instant::now() + at_most.mul_f64(self.random.f64());
         while Instant::now() < until {
@@ -127,8 +127,8 @@ async fn progress(workload: &mut Workload, when: &str) {
     .await;
 }
 
-/// The rows of an epoch, the same on all nodes, and the state that they are of. A write in doubt may take effect after
-/// its client has gone: then it is looked again.
+/// Returns an epoch's rows and their position, once all nodes agree. Retries if the position changes meanwhile, because a write with
+/// an unknown outcome may commit after its client has stopped.
 async fn settled_rows(nodes: &[&Node], epoch: u32) -> (Vec<crate::history::Entry>, Position) {
     wait::until("all nodes have the same rows", PATIENCE, async || {
         let before = agreement::settled(nodes, PATIENCE).await;
@@ -141,7 +141,7 @@ async fn settled_rows(nodes: &[&Node], epoch: u32) -> (Vec<crate::history::Entry
     .await
 }
 
-/// An answer of this epoch that is older than the epoch before.
+/// Reports a response that is older than `last`, the previous epoch's final state.
 fn went_back(history: &History, last: Position) -> Option<String> {
     let read = history.reads.iter().map(|read| read.position);
     let written = history.writes.iter().filter_map(|write| match &write.fate {
@@ -168,7 +168,7 @@ pub(super) async fn make_table(cell: &Cell, epoch: u32) {
     agreed(cell, &Table::of(epoch).create).await;
 }
 
-/// Has something done that may be done twice, and waits until all nodes have it.
+/// Retries idempotent SQL until it succeeds, and waits until all nodes have applied it.
 async fn agreed(cell: &Cell, sql: &str) {
     wait::until(sql, PATIENCE, async || {
         let database = cell.client(0).database(DATABASE);

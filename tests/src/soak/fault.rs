@@ -8,26 +8,26 @@ use crate::cell::Cell;
 use crate::fault::Fault;
 use crate::points::Point;
 
-/// How long an end or a start of a process may take on a busy machine.
+/// The timeout for a process to start on a busy machine.
 const START_WAIT: Duration = Duration::from_secs(120);
 
 /// The nodes whose processes are never ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LongLived {
-    /// A place among the voters.
+    /// An index into the voters.
     pub(super) voter: usize,
-    /// A place among the replicas.
+    /// An index into the replicas.
     pub(super) replica: usize,
 }
 
-/// Something that is done, and undone later.
+/// A fault that is injected, and undone later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SoakFault {
-    /// To one voter.
+    /// A fault of one voter.
     Voter(Fault, usize),
-    /// To the link by which replicas reach a voter, and other voters what they hand on to it.
+    /// A fault of the relay through which replicas and forwarded requests reach a voter.
     Front(FrontFault, usize),
-    /// To a replica.
+    /// A fault of one replica.
     Replica(ReplicaFault, usize),
     /// A voter is stopped gracefully and started again.
     RestartVoter(usize),
@@ -35,18 +35,18 @@ pub(super) enum SoakFault {
     Power,
 }
 
-/// A fault of the relay before a voter.
+/// A fault of the relay in front of a voter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum FrontFault {
     Shut,
-    /// Nothing comes in.
+    /// Traffic to the voter is blocked.
     NoEntry,
-    /// Nothing comes out.
+    /// Traffic from the voter is blocked.
     NoExit,
     Slow,
 }
 
-/// What is done to a replica.
+/// A fault of a replica's process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ReplicaFault {
     Kill,
@@ -64,14 +64,14 @@ impl LongLived {
 }
 
 impl SoakFault {
-    /// One at random. No other must be at work.
+    /// Chooses a random fault. No other fault may be active.
     pub(super) fn any(
         cell: &Cell,
         random: &mut fastrand::Rng,
         long_lived: LongLived,
         leader: usize,
     ) -> Self {
-        // Leaders are the ones whose fall may show something.
+        // Prefer the leader, whose failure is most likely to reveal a bug.
         let at = if random.bool() {
             leader
         } else {
@@ -119,7 +119,7 @@ impl SoakFault {
         }
     }
 
-    /// What it is called, without whom it hits.
+    /// The fault's name in the report, without its target.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Voter(Fault::Kill, _) => "voter killed",
@@ -140,12 +140,12 @@ impl SoakFault {
         }
     }
 
-    /// Whether writes must go on while it lasts.
+    /// Whether writes must continue during the fault.
     pub(super) fn leaves_a_majority(self) -> bool {
         self != Self::Power
     }
 
-    /// Does it. What starts again by itself does so in [`undo`](Self::undo).
+    /// Injects the fault. Stopped nodes are restarted in [`undo`](Self::undo).
     pub(super) async fn inject(self, cell: &mut Cell, long_lived: LongLived) {
         match self {
             Self::Voter(fault, at) => fault.inject(cell, at),
@@ -168,7 +168,7 @@ impl SoakFault {
         }
     }
 
-    /// Undoes it, and waits until each restarted node is ready.
+    /// Undoes the fault, and waits until each restarted node is ready.
     pub(super) async fn undo(self, cell: &mut Cell) {
         match self {
             Self::Voter(Fault::Kill, _)
@@ -194,8 +194,8 @@ impl SoakFault {
     }
 }
 
-/// Has all nodes break a promise from now on, until they are started again. Replicas are late from then on: one that
-/// has everything before anybody asks for it keeps promises by chance.
+/// Enables a sabotage point on all nodes until they restart. Also makes replicas lag, because an up-to-date replica would meet the
+/// guarantees by luck.
 pub(super) async fn sabotage(cell: &mut Cell, point: &'static str) {
     for node in cell.nodes_mut() {
         let (name, actions) = (point, "return");

@@ -13,46 +13,45 @@ use super::samples::{Life, Samples};
 use super::trend::{Series, Trend};
 use crate::history::{Fate, History, Summary};
 
-/// Most violations that are kept word for word.
+/// The most violations whose text is kept.
 const SHOWN_MAX: usize = 100;
-/// A process that was watched for less has no trend worth telling.
+/// A process's trend is reported only after this many seconds of samples.
 const TREND_MIN: f64 = 60.0;
-/// From here on a process is checked by its trend.
+/// A process is checked for growth only after this many seconds of samples.
 const CHECKED_MIN: f64 = 900.0;
-/// What the middle of the last quarter may exceed that of the first by: a tenth, and so many MiB.
+/// The last quarter's median memory may exceed the first quarter's by 10% plus this many MiB.
 const MIB_SLACK: f64 = 8.0;
 /// The number of files or threads that a process may gain without having grown.
 const COUNT_SLACK: f64 = 8.0;
 
-/// All of it, so far.
+/// The results of a soak test so far.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Where the choices came from.
+    /// The run's random seed.
     pub seed: u64,
-    /// How long it went on.
+    /// The run's duration.
     pub seconds: f64,
     /// Epochs that were checked.
     pub epochs: u32,
-    /// How often each fault was there.
+    /// How often each fault was injected.
     pub faults: BTreeMap<&'static str, u64>,
-    /// What clients did, and what became of it.
+    /// The counts of the clients' requests, by outcome.
     pub clients: BTreeMap<String, usize>,
     /// The longest time without an acknowledged write while clients were at work.
     pub longest_silence: Silence,
-    /// Changes of leader under a fault of it: the middle and the longest, in seconds, from the last acknowledgement of
-    /// one to the first of the next.
+    /// The number of failovers, and their median and maximum seconds from a leader's last acknowledgement to its successor's first.
     pub changes_of_leader: (usize, f64, f64),
-    /// What processes take.
+    /// The resource use of each process.
     pub processes: Vec<NodeTrend>,
     /// How many processes each node had.
     pub lives: BTreeMap<String, u32>,
     /// MiB of each node's files, over the whole run.
     pub disk_mib: BTreeMap<String, Trend>,
-    /// How many promises were broken.
+    /// The number of violations.
     pub violations: usize,
-    /// The first of them, in words.
+    /// The texts of the first violations.
     pub shown: Vec<String>,
-    /// What grew, of processes that were watched for long enough.
+    /// The resources that grew, in processes that were sampled for long enough.
     pub grown: Vec<String>,
     /// Where the files of the nodes are, if they were kept.
     pub files: Option<PathBuf>,
@@ -73,18 +72,18 @@ pub struct Silence {
     pub fault: &'static str,
 }
 
-/// What one process took, from when it was warm.
+/// One process's resource use after its warm-up.
 #[derive(Clone, Debug, Serialize)]
 pub struct NodeTrend {
     /// The node.
     pub node: String,
     /// Which of its processes, from 1.
     pub process: u32,
-    /// Whether it was spared.
+    /// Whether the process is exempt from kills and restarts.
     pub is_long_lived: bool,
     /// MiB of memory.
     pub resident_mib: Trend,
-    /// MiB of memory that no file is behind.
+    /// MiB of memory that is not file-backed.
     pub anonymous_mib: Trend,
     /// Open handles.
     pub files: Trend,
@@ -92,7 +91,7 @@ pub struct NodeTrend {
     pub threads: Trend,
 }
 
-/// An epoch's record, checked and counted.
+/// The counts and violations of one epoch's history.
 pub(super) struct CheckedEpoch {
     counts: BTreeMap<String, usize>,
     silence: (Duration, &'static str),
@@ -101,7 +100,7 @@ pub(super) struct CheckedEpoch {
 }
 
 impl CheckedEpoch {
-    /// Of this history. `struck`: when there were which faults.
+    /// Summarizes `history`. `struck` has the time and name of each fault.
     pub(super) fn of(
         history: &History,
         struck: &[(Duration, &'static str)],
@@ -117,7 +116,7 @@ impl CheckedEpoch {
     }
 }
 
-/// Between two acknowledgements, and the last fault before the second.
+/// Returns the longest gap between two acknowledgements, and the last fault before its end.
 fn longest_silence(
     history: &History,
     struck: &[(Duration, &'static str)],
@@ -157,12 +156,12 @@ impl Report {
         }
     }
 
-    /// Whether nothing was found.
+    /// Whether no violation was found.
     pub fn sound(&self) -> bool {
         self.violations == 0
     }
 
-    /// Whether nothing grew.
+    /// Whether no process's resource use grew.
     pub fn flat(&self) -> bool {
         self.grown.is_empty()
     }
@@ -242,7 +241,7 @@ impl Report {
         (trend.files.seconds >= TREND_MIN).then_some(trend)
     }
 
-    /// Brings up to date what is counted from the whole.
+    /// Updates the duration and the failover statistics.
     pub(super) fn conclude(&mut self, elapsed: Duration) {
         self.seconds = elapsed.as_secs_f64();
         self.gaps.sort_unstable();

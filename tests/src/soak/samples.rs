@@ -24,7 +24,7 @@ const CHECKER: &str = "the checker";
 /// Measures until it is dropped.
 pub(super) struct Samples {
     shared: Arc<Mutex<Measured>>,
-    // Dropped before the thread is waited for: that ends it.
+    // Dropping this sender stops the thread, so it is dropped before the join.
     stop: Option<mpsc::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -32,26 +32,26 @@ pub(super) struct Samples {
 /// All that was measured.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Measured {
-    /// Every process there was.
+    /// The samples of every process, past and present.
     pub(super) lives: Vec<Life>,
     /// By node, MiB of its files over the whole run.
     pub(super) disks: Vec<(String, Series)>,
 }
 
-/// A process from its start to its end. Times are from its start.
+/// The samples of one process. Times are from its start.
 #[derive(Clone, Debug)]
 pub(super) struct Life {
     /// The node.
     pub(super) node: String,
     /// Which of the node's processes, from 1.
     pub(super) number: u32,
-    /// Whether it is spared.
+    /// Whether the process is exempt from kills and restarts.
     pub(super) is_long_lived: bool,
     pid: u32,
     began: Instant,
     /// MiB of memory.
     pub(super) resident: Series,
-    /// MiB of it that no file is behind.
+    /// MiB of memory that is not file-backed.
     pub(super) anonymous: Series,
     /// Open handles of files, sockets among them.
     pub(super) files: Series,
@@ -67,7 +67,7 @@ struct Subject {
 }
 
 impl Samples {
-    /// From now on.
+    /// Starts the sampling thread.
     pub(super) fn begin(cell: &Cell, long_lived: LongLived, soak: &Soak) -> Self {
         let subject = |node: &Node, is_long_lived| Subject {
             name: node.name().to_owned(),
@@ -109,7 +109,7 @@ impl Drop for Samples {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // It only reads.
+            // The thread only takes samples, so its panic can be ignored.
             let _ = thread.join();
         }
     }
@@ -134,7 +134,7 @@ impl Measured {
 
     fn process(&mut self, node: &str, is_long_lived: bool, pid: u32) {
         let now = Instant::now();
-        // One that ends at this moment has nothing to tell any more.
+        // Skip a process that has just exited.
         let Some(taken) = Taken::by(pid) else { return };
         let mut lives = self.lives.iter().rev();
         let last = lives.find(|life| life.node == node);
@@ -163,7 +163,7 @@ impl Measured {
     }
 }
 
-/// What a process takes now.
+/// A process's current resource use.
 struct Taken {
     resident: f64,
     anonymous: f64,
@@ -189,7 +189,7 @@ impl Taken {
     }
 }
 
-/// Bytes of all files below a directory, as `du` counts them. Files that go meanwhile count as nothing.
+/// Bytes of all files below a directory, as `du` counts them. Files that are deleted meanwhile count as zero.
 fn disk_bytes(directory: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
 

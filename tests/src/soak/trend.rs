@@ -6,23 +6,23 @@ use serde::Serialize;
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Series(Vec<(f64, f64)>);
 
-/// How a value has gone.
+/// How a value changed over time.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Trend {
     /// Seconds from the first value to the last.
     pub seconds: f64,
     /// Growth per hour of the line that fits best.
     pub per_hour: f64,
-    /// The middle value of the first quarter.
+    /// The median of the first quarter.
     pub early: f64,
-    /// The middle value of the last quarter.
+    /// The median of the last quarter.
     pub late: f64,
-    /// The greatest.
+    /// The maximum.
     pub most: f64,
 }
 
 impl Series {
-    /// Takes in the value at a time, in seconds, later than those before.
+    /// Appends a sample. `seconds` must be later than all earlier samples.
     pub fn push(&mut self, seconds: f64, value: f64) {
         self.0.push((seconds, value));
     }
@@ -68,7 +68,7 @@ impl Series {
     }
 }
 
-/// The middle of some values, at least one.
+/// The median of a non-empty slice.
 fn middle(values: &[(f64, f64)]) -> f64 {
     let mut values: Vec<f64> = values.iter().map(|(_, value)| *value).collect();
     values.sort_by(f64::total_cmp);

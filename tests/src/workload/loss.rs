@@ -10,8 +10,8 @@ use crate::node::Node;
 const REPEATED: usize = 20;
 
 impl Workload {
-    /// Stops the clients, and panics if `restored` contradicts their record, lacks a write that was acknowledged before `kept`, or
-    /// does one of its last writes a second time. Returns for how long writes were acknowledged that are lost.
+    /// Stops the clients. Panics if `restored` contradicts their history, lacks a write acknowledged before `kept`, or applies a
+    /// retried write twice. Returns the time span of the acknowledged writes that were lost.
     pub async fn check_after_loss(self, restored: &Node, kept: Moment) -> Duration {
         let epoch = self.epoch;
         let mut history = self.stop().await;

@@ -1,15 +1,15 @@
 //! The table of one history, and the SQL that clients run on it.
 
-/// Rows that a read looks at.
+/// The number of rows that each read returns.
 const NEWEST: u32 = 8;
 
-/// A table of its own for each epoch, so that a write of one that takes effect late is none of the next.
+/// The SQL for one epoch's table. Each epoch has its own table, so that a late write cannot land in the next epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Table {
     pub(super) name: String,
     pub(crate) create: String,
     pub(crate) drop: String,
-    /// One value; returns its place.
+    /// Inserts one value, and returns its row number.
     pub(super) insert: String,
     /// The newest rows, newest first.
     pub(super) newest: String,
@@ -18,7 +18,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// That of this epoch, from 0.
+    /// The table of `epoch`, which counts from 0.
     pub(crate) fn of(epoch: u32) -> Self {
         let name = match epoch {
             0 => "entries".to_owned(),

@@ -11,9 +11,9 @@ use super::table::Table;
 use super::{Carried, DATABASE};
 use crate::history::{Acknowledgement, Asked, Entry, Fate, Read, Recorder, Write};
 
-/// Values per client: each has its own.
+/// The size of each client's private range of values.
 const VALUES_MAX: u64 = 1_000_000;
-/// Chance that a write in doubt is given up.
+/// Chance that a write with an unknown outcome is not retried.
 const GIVE_UP: f64 = 0.25;
 
 /// One client, of whatever kind.
@@ -22,7 +22,7 @@ pub(super) struct Worker {
     pub(super) table: Arc<Table>,
     pub(super) carried: Carried,
     pub(super) random: fastrand::Rng,
-    /// To choose from at each request: a client per node, that speaks to it alone or to it first.
+    /// One client per node, which uses only that node or tries it first. Each request picks one at random.
     pub(super) choice: Arc<[Client]>,
     pub(super) recorder: Arc<Recorder>,
     pub(super) stop: Arc<AtomicBool>,
@@ -34,7 +34,7 @@ impl Worker {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Keeps a load a load, instead of as much as the machine can do.
+    /// Pauses for a random time, so that the workload does not saturate the machine.
     pub(super) async fn rest(&mut self) {
         let rest = self.rest.mul_f64(2.0 * self.random.f64());
         tokio::time::sleep(rest).await;
@@ -53,9 +53,8 @@ impl Worker {
         u64::from(self.number) * VALUES_MAX + n
     }
 
-    /// Writes a value until its fate is known or it is given up: through `own`, or a client picked anew
-    /// for each try; in the client's session if that starts anywhere. Returns the state after it, if it
-    /// is known to count.
+    /// Writes a value, retrying until the outcome is known or the worker gives up. Uses `own`, or else a random client for each
+    /// attempt, in a session if one is given. Returns the bookmark if the write was acknowledged.
     pub(super) async fn write(
         &mut self,
         own: Option<&Client>,
@@ -85,7 +84,7 @@ impl Worker {
             };
             self.refused("write", &error);
             doubt |= error.may_have_happened();
-            // A client that was told to stop leaves it at what it knows.
+            // Do not retry once the workload is stopping.
             if self.stopped() || !doubt || self.random.f64() < GIVE_UP {
                 break if doubt { Fate::Unknown } else { Fate::Failed };
             }
@@ -103,8 +102,7 @@ impl Worker {
         reached
     }
 
-    /// Reads once at some node, `asked` being what `start` asks for. Returns the state that was read, if it
-    /// was answered.
+    /// Reads once at a random node, and returns the bookmark on success. `asked` is the freshness that `start` requests.
     pub(super) async fn read(
         &mut self,
         start: Option<SessionStart>,
@@ -141,7 +139,7 @@ impl Worker {
         }
     }
 
-    /// Takes note of a failure. Panics if no fault explains it.
+    /// Records a failure. Panics if no fault explains it.
     fn refused(&self, what: &str, error: &Error) {
         let kind = error.kind();
         assert!(

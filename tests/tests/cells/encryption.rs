@@ -24,10 +24,10 @@ const DATABASE: &str = "marked-database";
 const TABLE: &str = "marked_table";
 const ROW: &str = "marked row";
 const PARAMETER: &str = "marked parameter";
-/// The file of an import has it, and no page.
+/// A marker that is in an imported file, but in no database page.
 const COMMENT: &str = "marked comment";
 const SORTED: &str = "marked and sorted";
-/// It is in a transaction that is too large for memory, and is undone.
+/// A marker in a transaction that spills to disk and is rolled back.
 const UNDONE: &str = "marked and undone";
 const MARKERS: [&str; 7] = [DATABASE, TABLE, ROW, PARAMETER, COMMENT, SORTED, UNDONE];
 
@@ -78,7 +78,7 @@ async fn count(api: &Api, database: &str, bookmark: &str) -> u64 {
     reply.rows()[0]["n"].as_u64().unwrap()
 }
 
-/// Sends the markers along every path, and returns those that a file has.
+/// Sends marker strings through every data path, and returns those found in any file.
 async fn markers_on_disk(has_keys: bool) -> BTreeSet<&'static str> {
     let mut cells = Cells::start(node_program(), &[]).await;
     for region in ["ENAM", "WEUR"] {

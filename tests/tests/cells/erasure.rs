@@ -71,7 +71,7 @@ async fn notes_at(api: &Api, database: &str, bookmark: &str) -> Value {
         .clone()
 }
 
-/// Starts a cell whose first voter has a backup, and returns the folder of that.
+/// Starts a cell whose first voter has a backup, and returns the backup's folder.
 async fn add_cell(cells: &mut Cells, region: &str, voters: usize) -> PathBuf {
     let (cell, store) = (
         cells.plan_cell(region, voters, &["--checkpoint-every=4MiB"]),
@@ -129,7 +129,7 @@ async fn marker_that_was_moved_branched_and_undeleted_is_erased_from_every_disk_
             let bookmark = write(&api, database, text).await;
             past.extend((database == "other").then_some(bookmark));
         }
-        // This fills segments, so that some become spares.
+        // Fill log segments, so that some are kept for reuse.
         api.query(
             "tenant",
             "CREATE TABLE IF NOT EXISTS big AS SELECT zeroblob(5000000)",
@@ -261,7 +261,7 @@ async fn marker_that_was_moved_branched_and_undeleted_is_erased_from_every_disk_
     assert_eq!(traces(cells.directory()), Vec::<PathBuf>::new());
 }
 
-/// At stake: the history of a large branch begins with a link to its parent's.
+/// A large branch's history begins with a link to its parent's, so erasing the parent could break it.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_branch_that_is_kept_has_its_whole_past_and_nothing_later_of_its_parent() {
     let mut cells = Cells::start(node_program(), &[]).await;
@@ -322,7 +322,7 @@ async fn large_branch_that_is_kept_has_its_whole_past_and_nothing_later_of_its_p
     assert_eq!(notes_at(&api, "tenant", &bookmark).await, 1);
 }
 
-/// At stake: a report that nothing is left, although the store has a backup that the uploader has not seen.
+/// An erasure must not report success while the store has a backup that the uploader has not seen.
 #[tokio::test(flavor = "multi_thread")]
 async fn report_names_an_abandoned_backup_and_an_earlier_database_of_the_name() {
     let mut cells = Cells::start(node_program(), &[]).await;
@@ -361,7 +361,7 @@ async fn report_names_an_abandoned_backup_and_an_earlier_database_of_the_name() 
     assert_eq!(traces(cells.directory()), Vec::<PathBuf>::new());
 }
 
-/// At stake: a report that nothing is left, because the leader has forgotten a replica while the command waited for it.
+/// An erasure must not report success because the leader dropped a hung replica while the command waited for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_hangs_is_named_until_it_has_removed_its_copy() {
     let mut cells = Cells::start(node_program(), &[]).await;
@@ -390,7 +390,7 @@ async fn replica_that_hangs_is_named_until_it_has_removed_its_copy() {
     project.ok("db erase --status --wait 60s", &[&uuid]).await;
 }
 
-/// Returns the id of the replica in a region, once the home has it on record.
+/// Waits until the home cell has registered the replica in `region`, and returns its id.
 async fn recorded(api: &Api, region: &str) -> String {
     wait::soon("the home records the replica", async || {
         let known = api.get("/tidemark/v1/replicas").await.ok()?;
@@ -401,7 +401,7 @@ async fn recorded(api: &Api, region: &str) -> String {
     .await
 }
 
-/// At stake: a report that nothing is left, or that the usage is complete, while a replica is away of which no running node has heard.
+/// Erasure and usage reports must not claim to be complete while a replica is down that no running node has seen.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten() {
     let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
@@ -445,7 +445,7 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
         "{report:?}"
     );
     project.ok(forget[1], &[&ids[1], &uuid]).await;
-    // Each is on record again before its stream begins, also the child.
+    // Each replica, including the child, is registered again before its stream begins.
     for (replica, id) in cells.replicas.iter_mut().zip(&ids) {
         let welcomes = |log: String| log.matches("replication is connected").count();
         let before = welcomes(replica.log());
@@ -457,7 +457,7 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
     }
 }
 
-/// At stake: a replica that has data, although its only record is in the memory of a leader or a parent.
+/// A replica must get no data while it is registered only in the memory of a leader or a parent replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_replicas_get_nothing_until_they_are_recorded_and_known_ones_do_not_wait() {
     let mut cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
@@ -505,7 +505,7 @@ async fn new_replicas_get_nothing_until_they_are_recorded_and_known_ones_do_not_
     }
 }
 
-/// At stake: a replica of which only a cell knew that has since been removed, and one that hides behind another's id.
+/// Reports must not miss a replica known only to a removed cell, or one that shares another's id.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_of_a_removed_cell_and_one_with_a_copied_id_are_named() {
     let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
@@ -544,7 +544,7 @@ async fn replica_of_a_removed_cell_and_one_with_a_copied_id_are_named() {
     assert!(usage.err.contains(&shared), "{usage:?}");
 }
 
-/// Returns the id that a failed erasure and a failed collection both ask to forget, after `event`.
+/// Checks that erasure and usage collection fail and mention `event`. Returns the id that the operator must confirm.
 async fn asks_to_confirm(project: &Project, uuid: &str, event: &str) -> String {
     let report = project.fails("db erase --wait 0s", &[uuid]).await;
     let usage = project.fails("usage collect --no-sizes", &[]).await;
@@ -557,7 +557,7 @@ async fn asks_to_confirm(project: &Project, uuid: &str, event: &str) -> String {
     line.rsplit(' ').next().unwrap().to_owned()
 }
 
-/// At stake: a report that nothing is left, although the only record of a replica was lost with its cell.
+/// An erasure must not report success when a replica's only registration may have been lost with its cell.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_fail_after_each_loss_of_a_cell_until_the_operator_confirms() {
     let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;

@@ -1,4 +1,4 @@
-//! A move leaves alone what uses the database, and keeps it within its jurisdiction.
+//! A move does not disrupt the database's clients, and keeps the database within its jurisdiction.
 
 use std::path::{Path, PathBuf};
 
@@ -67,7 +67,7 @@ async fn move_waits_for_an_open_transaction_and_ends_one_that_only_reads() {
     }
 }
 
-/// At stake: the import is committed, and the client that polls for it hears that it is lost.
+/// A client that polls for a committed import must not get the error that the import is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_that_a_move_overtakes_counts_once_and_reports_that() {
     let cluster = Cells::start(node_program(), TWO).await;

@@ -11,7 +11,7 @@ use tidemark_tests::{Api, Cells, Node, wait};
 use crate::names::{as_node, listed};
 use crate::node_program;
 
-/// Starts a node, which must end with this text.
+/// Starts a node, which must fail and log `text`.
 async fn is_refused(node: &mut Node, text: &str) {
     node.start();
     let status = wait::soon("the node ends", async || node.ended()).await;
@@ -41,7 +41,7 @@ async fn taken_ids_other_clusters_and_older_voters_are_refused() {
     other.kill();
     other.add_arguments([format!("--home={url}")]);
     is_refused(&mut other, "began a cluster of its own").await;
-    // The settings have the catalogue's position.
+    // The settings include the catalogue's position, so equal settings prove that nothing was written.
     assert_eq!(as_node(&url, "settings", None).await, before);
     assert!(!keeps_older_programs_out(&cells.voters[0][0]));
     assert_eq!(as_node(&url, "names/shop", None).await.1["here"]["cell"], 0);
@@ -107,7 +107,7 @@ async fn new_voters_and_revoked_tokens_reach_every_cell() {
         assert_eq!(reply.await.unwrap().status, 200);
     };
     revoke("early").await;
-    // A voter of another cell names the home.
+    // `--home` may point to a voter of another cell, which returns the home cell's address.
     let mut third = cells.node("third", &["primary", "--region=APAC", "--home", &far]);
     let mut voter = cells.node(
         "voter",

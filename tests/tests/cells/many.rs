@@ -16,12 +16,12 @@ use crate::project::Project;
 
 const INIT: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, plan TEXT);
     CREATE TABLE ran (file TEXT); INSERT INTO ran VALUES ('init');";
-/// It fails in a database in which two users have one address.
+/// A migration that fails if two users have the same email address.
 const UNIQUE: &str =
     "INSERT INTO ran VALUES ('unique');\nCREATE UNIQUE INDEX by_email ON users (email);";
 const POISON: &str = "INSERT INTO users (email) VALUES ('twice'), ('twice')";
 
-/// Creates `t-00` and so on, in all cells by turns.
+/// Creates `t-00` and so on, round-robin over the cells.
 async fn create_tenants(cells: &Cells, count: usize) {
     let create = async |number: usize| {
         cells
@@ -48,7 +48,7 @@ async fn a_rollout_is_tried_stopped_by_its_canary_and_names_what_failed_and_what
     let tables = api.query("other", "SELECT * FROM sqlite_schema").ok().await;
     assert!(tables.rows().is_empty());
 
-    // These two are not among the largest, and only their schema gets one of them tried.
+    // These two are not among the largest, so the trial run picks one of them only for its different schema.
     for name in ["t-10", "t-11"] {
         api.query(name, &format!("{POISON}; CREATE VIEW own AS SELECT 1"))
             .ok()

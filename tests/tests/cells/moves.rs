@@ -27,7 +27,7 @@ async fn send(api: &Api, method: Method, rest: &str, body: &str) -> Value {
     reply.json["result"].clone()
 }
 
-/// Starts to move `shop`, and has the only voter of a cell crash at a point.
+/// Starts to move `shop`, and crashes the only voter of `cell` at the fail point `name`.
 async fn crash_in_move(cells: &mut Cells, cell: usize, name: &'static str) {
     let api = cells.api(0).await;
     let voter = &mut cells.voters[cell][0];

@@ -16,7 +16,7 @@ fn id(number: u32) -> String {
     format!("00000000-0000-4000-8000-{number:012}")
 }
 
-/// Sends a request below the collection of databases, under the request id of this number.
+/// Sends a request to a path under the databases endpoint, with a request id derived from a number.
 pub(crate) async fn send(
     api: &Api,
     method: Method,
@@ -62,7 +62,7 @@ pub(crate) async fn listed(api: &Api, query: &str) -> Vec<String> {
     list.as_array().unwrap().iter().map(line).collect()
 }
 
-/// Asks as another node does: with a POST if there is a body.
+/// Sends a request with the cluster secret, as a peer node does. Uses POST if there is a body.
 pub(crate) async fn as_node(url: &str, path: &str, body: Option<Value>) -> (u16, Value) {
     let (path, secret) = (
         format!("/tidemark/v1/{path}"),
@@ -81,7 +81,7 @@ pub(crate) async fn as_node(url: &str, path: &str, body: Option<Value>) -> (u16,
     )
 }
 
-/// Asks the home in the name of cell 1.
+/// Sends a request to the home cell on behalf of cell 1.
 async fn ask_home(cells: &Cells, epoch: u32, question: Value) -> Value {
     let url = cells.voters[0][0].url();
     let key = as_node(&url, "settings", None).await.1["bookmark_key"].take();
@@ -125,7 +125,7 @@ async fn two_cells_that_race_for_a_name_create_one_database() {
     .await;
     assert_eq!(page, (200, json!(["retry-2", "retry-3"])));
 
-    // It is the home's consent that keeps them apart.
+    // Control: without the home cell's approval of the name, both cells create a database.
     let (name, actions) = ("sabotage::name", "return");
     cells.voters[1][0]
         .set_point(&Point::Set { name, actions })
@@ -245,7 +245,7 @@ async fn a_name_is_not_called_taken_while_the_home_has_yet_to_hear_of_the_deleti
     let mut cells = Cells::start(node_program(), TWO).await;
     let (home, far) = (cells.api(0).await, cells.api(1).await);
     result(&create(&far, "shop", 1, 1).await);
-    // A creation is answered before the home hears of it. This refusal comes only afterwards.
+    // A creation returns before the home cell is notified, so poll until the home cell reports the name as taken.
     let taken = async || {
         let refused = create(&home, "shop", 0, 4).await;
         assert_ne!(refused.status, 200);
@@ -353,7 +353,7 @@ async fn late_and_repeated_messages_do_not_change_the_registry() {
     tell(3, "named", (0, 2, 9)).await;
     assert!(listed(&home, "").await.is_empty());
 
-    // The cell is restored: it has 2 again, has lost 4, and has given 5 away.
+    // Simulate a restored cell: it has database 2 again, has lost 4, and has moved 5 to another cell.
     tell(4, "named", (0, 1, 4)).await;
     tell(5, "named", (0, 1, 1)).await;
     tell(2, "named", (0, 2, 2)).await;

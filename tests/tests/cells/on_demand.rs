@@ -1,4 +1,4 @@
-//! Replicas that hold what is read there: without a catalogue, under a budget, and of several cells.
+//! Replicas that fetch copies on demand: without a catalogue, under a disk budget, and from several cells.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -50,7 +50,7 @@ async fn read(replica: &Node, database: &str, bookmark: &str) -> Reply {
     query.send().await.expect("an answer")
 }
 
-/// Returns whether the replica answered by itself. The answer must have this value.
+/// Returns whether the replica served the read locally. The answer must have this value.
 #[track_caller]
 fn is_local(reply: &Reply, value: &str) -> bool {
     assert_eq!(reply.status, 200, "{}", reply.text);
@@ -58,7 +58,7 @@ fn is_local(reply: &Reply, value: &str) -> bool {
     reply.meta()["served_by_primary"] == false
 }
 
-/// Reads until the replica answers by itself. Every answer on the way must have the value.
+/// Reads until the replica serves the read locally. Every answer on the way must have the value.
 async fn until_local(replica: &Node, database: &str, bookmark: &str, value: &str) {
     let local = async || is_local(&read(replica, database, bookmark).await, value).then_some(());
     wait::soon(&format!("{database} is read locally"), local).await;
@@ -466,7 +466,7 @@ async fn stored_copy_is_dropped_if_its_database_came_to_the_own_cell_while_the_c
 
     cluster.move_to("shop", 0).await;
     let bookmark = set(&api, "shop", "new").await;
-    // Nobody tells the replica that its copy is outdated.
+    // With cell 1 down, the replica is not notified that its copy is stale.
     cluster.kill_cell(1);
     start(&mut cluster.replicas[0]).await;
     until_local(&cluster.replicas[0], "shop", &bookmark, "new").await;

@@ -26,9 +26,9 @@ const REPLICA_SECRET: [&str; 2] = ["--replica-secret", "secret-of-the-replicas"]
 /// Counts upwards in the database `shop`, and checks every read at two children.
 struct Counter {
     children: [Api; 2],
-    /// When each value from 1 was acknowledged.
+    /// The acknowledgement time of each value, starting with value 1.
     written: RefCell<Vec<Instant>>,
-    /// The newest value that each child has answered from its own copy within the bound.
+    /// The newest value that each child replica has served locally within the staleness bound.
     proved: [Cell<usize>; 2],
 }
 
@@ -59,7 +59,7 @@ impl Counter {
 
                 let asked = Instant::now();
                 let read = child.query("shop", VALUE).header(READ, &bound).ok().await;
-                // What the child claims is stricter than what was asked for.
+                // Check against the staleness that the child replica reports, which is tighter than the requested bound.
                 let delivered = read.header(DELIVERED).and_then(|text| text.parse().ok());
                 let claimed = delivered.and_then(|it: Delivered| it.staleness);
                 let staleness = claimed.unwrap_or(BOUND).min(BOUND);
@@ -75,7 +75,7 @@ impl Counter {
         }
     }
 
-    /// Waits until both children answer from their copies with values that are yet to be written.
+    /// Waits until both child replicas locally serve values written after this call.
     async fn goes_on(&self) {
         let goal = self.written.borrow().len() + 10;
         let is_reached = async || self.proved.iter().all(|it| it.get() >= goal).then_some(());
@@ -91,7 +91,7 @@ fn is_local(reply: &Reply) -> bool {
     reply.meta()["served_by_primary"] == false
 }
 
-/// Waits until a node feeds exactly so many replicas.
+/// Waits until exactly `replicas` replicas stream from the node.
 async fn feeds(node: &Node, replicas: usize) {
     wait::soon(&format!("{} feeds {replicas}", node.name()), async || {
         let status = node.api().status().await.ok()?;
@@ -173,7 +173,7 @@ async fn killed_parents_set_no_session_back_and_break_no_bound() {
         counter.goes_on().await;
         cluster.replicas[second].kill();
         counter.goes_on().await;
-        // It comes back with an older state than its children have.
+        // The parent restarts with an older state than its children have.
         cluster.replicas[first].start();
         feeds(&cluster.replicas[first], 2).await;
         let leader = cluster.leader(0).await;
@@ -345,7 +345,7 @@ async fn leader_refuses_replicas_of_one_cell_or_of_another_and_too_many_children
     .await;
 }
 
-/// Adds the paths between nodes that the sources at `from` declare.
+/// Collects the node-to-node URL paths that the source files under `from` declare.
 fn declared_paths(from: &Path, paths: &mut BTreeSet<String>) {
     if let Ok(entries) = from.read_dir() {
         return entries.for_each(|entry| declared_paths(&entry.expect("a file").path(), paths));
@@ -377,7 +377,7 @@ async fn replica_secret_opens_the_stream_settings_and_names_and_no_other_route()
     };
     let (voter, secret) = (&cluster.voters[0][0], REPLICA_SECRET[1]);
     let parent = replica(&cluster, "parent", "OC", &REPLICA_SECRET).await;
-    // A request for a stream that is no WebSocket gets as far as 400.
+    // An authorized stream request without a WebSocket upgrade returns 400.
     for (node, path, expected) in [
         (&parent, "stream", 400),
         (voter, "stream", 400),

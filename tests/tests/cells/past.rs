@@ -1,4 +1,4 @@
-//! The past of a database stays within reach when it moves.
+//! A database's history stays accessible after a move.
 
 use std::path::Path;
 use std::time::Duration;
@@ -173,7 +173,7 @@ async fn states_from_before_two_moves_are_found_read_branched_and_restored() {
         &marks[1..5],
     );
 
-    // The first is in another cell, and the second in this one under an earlier local id.
+    // The first state is in another cell, and the second in the current cell under an earlier local id.
     for (name, mark, past) in [
         ("far", &marks[0], Past::Time(marks[0].time_ms)),
         ("near", &marks[2], Past::Bookmark(marks[2].bookmark)),

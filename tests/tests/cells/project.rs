@@ -9,7 +9,7 @@ use tidemark_tests::Node;
 
 use crate::node_program;
 
-/// A folder with migrations, and the node that commands ask.
+/// A folder with migrations, and the node that commands connect to.
 pub(crate) struct Project {
     folder: tempfile::TempDir,
     url: String,

@@ -23,7 +23,7 @@ impl Operations {
         first
     }
 
-    /// Sends all of them again, to every node.
+    /// Resends all recorded operations to every node, and checks that each gets its original response.
     async fn repeat(&self, cells: &Cells) {
         for node in cells.nodes() {
             for (request, (method, path, body, first)) in (1..).zip(&self.0) {
@@ -114,7 +114,7 @@ async fn operations_get_their_first_answers_across_moves_deletions_and_namesakes
         .await;
     let uuid = created["uuid"].as_str().unwrap();
     let table = api.query("shop", "CREATE TABLE t(v)").ok().await;
-    // These three find nothing to do. Later they would.
+    // These three operations are no-ops now, but would have an effect if a later retry ran them again.
     let restore = format!(
         "shop/time_travel/restore?bookmark={}",
         table.header("x-d1-bookmark").unwrap()

@@ -16,7 +16,7 @@ use tidemark_tests::{Api, Cells, Claims, Node, SigningKey, wait};
 use self::tour::{SCHEMA, Tour};
 use crate::node_program;
 
-/// Two cells that want tokens, a replica with all copies of the second, and one without a catalogue.
+/// Two cells that require tokens, a replica with all copies of the second, and one without a catalogue.
 struct Secured {
     cells: Cells,
     key: SigningKey,
@@ -67,7 +67,7 @@ impl Secured {
     }
 }
 
-/// Returns a token with all rights on these databases. They are also its identifier.
+/// Returns a token with all rights on `databases`. That string is also the token's id.
 fn token(key: &SigningKey, databases: &str) -> String {
     let rights = [Right::Read, Right::Write, Right::Schema, Right::Administer];
     key.sign(&Claims {
@@ -89,7 +89,7 @@ async fn every_route_works_at_every_node_for_every_cell() {
     join_all(places.map(|(cell, (name, hint))| async move {
         let uuid = cluster.create(name, cell).await;
         for (at, node) in cluster.cells.nodes().enumerate() {
-            // The token knows the database by the text that the request does not use.
+            // If the token names the database by UUID, the request uses its name, and vice versa.
             let texts = [name, &uuid];
             let token = token(&cluster.key, texts[(at + cell) % 2]);
             let mut tour = Tour::new(node, texts[(at + cell + 1) % 2], &token, "tour");
@@ -229,7 +229,7 @@ async fn no_request_fails_while_its_database_moves_there_and_back() {
     };
     tokio::join!(mover, join_all((0..3 * nodes.len()).map(client)));
 
-    // A job and its link stay behind, and are found from every node.
+    // An export job and its download link stay in the old cell, and are reachable from every node.
     let mut body = json!({ "output_format": "polling" });
     let report = cluster
         .admin(nodes[0], "shop")

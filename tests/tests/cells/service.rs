@@ -1,4 +1,4 @@
-//! A cluster that asks for signed tokens, with a template and two replicas. Only the home can mint tokens.
+//! A cluster that requires signed tokens, with a template and two replicas. Only the home can mint tokens.
 
 #![allow(clippy::unwrap_used)]
 
@@ -18,7 +18,7 @@ pub(crate) async fn ask(node: &Node, token: &str, line: &str, body: Value) -> Re
     let (method, path) = line.split_once(' ').unwrap();
     let (path, token) = (path.replace('~', &Api::path("")), format!("Bearer {token}"));
     let (api, headers) = (node.api(), [("authorization", token.as_str())]);
-    // The description leaves out Turso's Platform API.
+    // Skip response validation: the API description does not cover Turso's Platform API.
     let api = if path.starts_with("/v1/") {
         api.undescribed()
     } else {
@@ -36,9 +36,9 @@ pub(crate) async fn ask(node: &Node, token: &str, line: &str, body: Value) -> Re
 pub(crate) struct Service {
     pub(crate) cells: Cells,
     pub(crate) root: String,
-    /// It may write to `t-*`, and has the template.
+    /// A token that may write to `t-*`, and names the template for new databases.
     pub(crate) tenant: String,
-    /// It may read all databases, and administer `mine`.
+    /// A token that may read all databases, and administer `mine`.
     pub(crate) copier: String,
     _keys: [NamedTempFile; 2],
 }

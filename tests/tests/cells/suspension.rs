@@ -228,7 +228,7 @@ async fn minted_token_opens_one_database_until_its_tokens_are_rotated() {
     assert_eq!(blocked.json["size_limit"], "1000000", "{}", blocked.text);
     holds(&service, &service.tenant, [200, 403], "suspended").await;
 
-    // Each of these keeps what the other has blocked.
+    // Setting one block flag must not clear the other.
     for blocks in ["block_reads", "block_writes"] {
         let blocked = platform(root, "PATCH @/t-1/configuration", json!({ blocks: true })).await;
         assert_eq!(blocked.json["block_reads"], true, "{}", blocked.text);

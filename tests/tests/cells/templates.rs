@@ -121,7 +121,7 @@ async fn a_copy_is_placed_like_a_new_database_within_the_jurisdiction_of_its_tem
     cells.verified().await;
 }
 
-/// Returns the migrations that a database has, which was being copied during a rollout that ended with success.
+/// Copies a template during a successful migration rollout. Returns the number of migrations that the copy has.
 async fn copy_during_a_rollout(regions: &[(&str, usize)], is_sabotaged: bool) -> usize {
     let mut cells = Cells::start(node_program(), regions).await;
     let (project, last) = (Project::new(&cells.voters[0][0]), regions.len() - 1);
@@ -305,7 +305,7 @@ async fn first_uses_at_all_nodes_create_one_database_and_none_after_its_deletion
             assert_eq!(reply.status, 200, "{}", reply.text);
         }
         admin("DELETE ~/t-1", Value::Null).await;
-        // A node that still remembers the database gives the usual answer.
+        // Poll, because a node that still has the database cached returns the generic 404.
         for node in &nodes {
             let says_why = async || {
                 let refused = insert(node).await;

@@ -1,4 +1,4 @@
-//! What a node knows of one tenant follows its database: the size limit, and the name under which its load shows.
+//! A tenant's size limit, and its name in load reports, follow its database through moves.
 
 #![allow(clippy::unwrap_used)]
 
@@ -57,7 +57,7 @@ async fn a_size_limit_is_exact_and_outlasts_moves_deletions_and_restarts() {
         run(home, "db edit shop --size-limit 48KiB").await,
         "shop may grow to 48.00 KiB\n"
     );
-    // D1's clients replace all that they know.
+    // D1's clients PUT only the settings that D1 has. That must keep the size limit.
     let replace = json!({ "read_replication": { "mode": "auto" } });
     assert_eq!(
         result(&send(&api, Method::PUT, "shop", replace, 1).await)["size_limit"],
@@ -89,7 +89,7 @@ async fn a_size_limit_is_exact_and_outlasts_moves_deletions_and_restarts() {
             .contains("size limit   128.00 KiB")
     );
 
-    // It is larger than the default now, and can still use the pages that it has.
+    // The database now exceeds the default limit, but can still reuse its existing pages.
     run(home, "db edit shop --size-limit default").await;
     api.query("shop", "DELETE FROM t").ok().await;
     let (size, message) = fill(&api, "shop").await;

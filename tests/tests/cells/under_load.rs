@@ -19,7 +19,7 @@ async fn two_cells(program: &str) -> Cells {
     cells
 }
 
-/// 64 writers. The unoptimised nodes need the long rest.
+/// 64 writers, with a long pause between requests because the nodes are unoptimised builds.
 fn heavy_load(transactors: u32) -> Load {
     Load {
         transactors,
@@ -122,7 +122,7 @@ async fn upgrade(node: &mut Node) {
     node.ready().await;
 }
 
-/// Hands the leadership of the first cell to the voter at this place.
+/// Transfers the leadership of the first cell to the voter with index `at`.
 async fn make_leader(cells: &Cells, at: usize) {
     let id = Cells::voter_id(0, at);
     let transfer = ["voters", "transfer", &id, "--cluster-secret", Cells::SECRET];

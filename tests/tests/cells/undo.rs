@@ -51,7 +51,7 @@ async fn only_databases_without_later_writes_go_back() {
     project.ok("db branch t-written t-branch", &[]).await;
     project.ok("db delete t-undeleted", &[]).await;
     project.ok("db undelete t-undeleted", &[]).await;
-    // Its newest transaction brings the migration and a later write at once.
+    // The newest transaction of `t-restored` is a restore that contains both the migration and a later write.
     let written = api.query("t-restored", WRITE).ok().await.bookmark();
     let history = api
         .get(&Api::path("t-restored/time_travel/history"))
@@ -123,7 +123,7 @@ async fn migrations_go_back_from_the_last_on_and_never_over_a_write() {
     let refused = project.fails("migrations undo 3_index.sql shop", &[]).await;
     assert!(refused.err.contains("written to after"), "{refused:?}");
 
-    // These are the command's last steps, with a write before or beside the restore.
+    // Repeat the last steps of `migrations undo`, with a write before or concurrent with the restore.
     for (number, is_before) in (0..20).map(|it| (it, it == 0)) {
         let past = api.query("shop", "SELECT 1").ok().await.bookmark();
         let seen = api

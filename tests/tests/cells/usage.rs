@@ -1,4 +1,4 @@
-//! Usage is collected from all nodes and counts once. Databases follow it.
+//! Usage is collected from all nodes and counted once. Databases move to the region that uses them.
 
 #![allow(clippy::unwrap_used)]
 
@@ -28,7 +28,7 @@ async fn usage_counts_once_for_the_region_of_the_client_through_retries_moves_an
     create.header(claimed, "OC 0123456789abcdef").ok().await;
     project.ok("usage collect", &[]).await;
     let created = totals(&home).await[0]["written"].clone();
-    // The clock of that run was far ahead, which must not hide the days in between.
+    // Simulate a collection whose clock was far ahead. Later collections must not skip the days in between.
     let ahead = "UPDATE nodes SET collected_at = datetime('now', '+40 days')";
     home.query("usage", ahead).ok().await;
 

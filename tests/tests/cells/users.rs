@@ -1,4 +1,4 @@
-//! What people see of cells: the commands, the map, and the rate limiter.
+//! The user-facing parts of cells: the commands, the cluster map, and the rate limiter.
 
 use std::time::Duration;
 

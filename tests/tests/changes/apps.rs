@@ -157,7 +157,7 @@ async fn call(
         .unwrap()
 }
 
-/// Returns the rows of a success, or else the word or the kind of the failure.
+/// Returns the rows on success, otherwise the error's `reason` or `kind`.
 fn outcome(reply: &Reply) -> Value {
     let error = &reply.json["errors"][0];
     [&reply.json["rows"], &error["reason"], &error["kind"]]

@@ -192,7 +192,7 @@ async fn answer_is_public_only_if_its_url_says_everything() {
     let volatile = get(replica, &volatile, &[]).await;
     assert_eq!((volatile.status, control(&volatile)), (200, "no-store"));
 
-    // The replica has a copy of neither, and forwards.
+    // The replica has no copy of these two databases, so it forwards their reads.
     for (body, expected) in [
         (json!({ "name": "bound", "jurisdiction": "us" }), PRIVATE),
         (
@@ -315,7 +315,7 @@ async fn long_poll_ends_with_a_change_its_deadline_or_its_node() {
 
     let (changed, ()) = tokio::join!(get(replica, &path, &[]), async {
         until_a_request_waits(replica).await;
-        // Long polls leave half of the places to others.
+        // Long polls may use only half of the request slots.
         assert_eq!(get(replica, &path, &[]).await.status, 429);
         assert_eq!(get(replica, &lobby, &[OWNER]).await.status, 200);
         chat.write("INSERT INTO messages VALUES ('hall', 'other')")

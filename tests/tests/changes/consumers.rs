@@ -401,7 +401,7 @@ async fn webhook_gets_parts_that_it_can_take_and_no_row_is_skipped() {
     assert_eq!(keys(&mut accepted), [1002, 1003]);
 }
 
-/// At stake: a receiver has applied a post, the sender dies, and the rows come again under another id.
+/// If the sender crashes after a webhook was delivered, the rows must not be resent under another id.
 #[tokio::test(flavor = "multi_thread")]
 async fn post_that_a_crash_interrupts_is_repeated_under_its_id() {
     let (cluster, database, folder) = shop().await;

@@ -67,7 +67,7 @@ async fn every_change_comes_once_and_in_order_and_no_answer_goes_back() {
 
     let kills = rounds(3);
     for round in 0..kills {
-        // One more consumer stands inside a snapshot or a transaction when the node dies.
+        // Pause one more consumer in the middle of a snapshot or a transaction while the node is killed.
         let mut parked = Consumer::new(&urls, random.fork(), &written);
         if round % 2 == 1 {
             parked.read_until(|it| it.count.is_some()).await;
@@ -111,7 +111,7 @@ async fn every_change_comes_once_and_in_order_and_no_answer_goes_back() {
     );
 }
 
-/// What the test asks of its writer.
+/// Flags by which the test controls its writer task.
 #[derive(Default)]
 struct Wishes {
     large: AtomicBool,
@@ -171,7 +171,7 @@ async fn follow(client: Client, mut written: Written) {
     }
 }
 
-/// Copies the database from a snapshot on. It turns to a random node now and then, and after every part.
+/// Mirrors the database, starting from a snapshot. Reconnects to a random node occasionally, and after every partial change set.
 struct Consumer {
     urls: Vec<String>,
     random: Rng,

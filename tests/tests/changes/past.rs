@@ -1,4 +1,4 @@
-//! A stream begins at any state that the present builds on and some history has. Every other cursor is refused.
+//! A change stream can start at any ancestor of the current state that is still archived. Other cursors are rejected.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,7 +16,7 @@ use crate::node_program;
 /// The short bookmark of the empty database.
 const EMPTY: &str = "1.0";
 
-/// The HTTP status and the text of a failure, from before a stream began or from within.
+/// The HTTP status and text of an error, returned before or during a stream.
 type Refusal = (u64, String);
 
 async fn open(node: &Node, database: &str, query: &str) -> reqwest::Response {
@@ -209,7 +209,7 @@ async fn a_voter_with_a_gap_asks_the_others_and_waits_for_one_that_is_away() {
     let mut counter = Counter::begin(&cell.voters[leader]).await;
     for _ in 0..2 {
         counter.count(&cell.voters[leader], 2).await;
-        // A look at the history makes the leader write a block.
+        // Listing the history makes the leader write an archive block.
         let (api, path) = (
             cell.voters[leader].api(),
             Api::path("shop/time_travel/history"),
@@ -223,7 +223,7 @@ async fn a_voter_with_a_gap_asks_the_others_and_waits_for_one_that_is_away() {
     counter.check_every_cursor(&cell.voters[leader]).await;
     counter.check_every_cursor(&cell.voters[other]).await;
 
-    // A leader without followers would wait for a successor.
+    // Stop the leader first: without followers, its shutdown would wait for a successor.
     cell.voters[leader].stop().await;
     cell.voters[other].stop().await;
     cell.voters[keeper].kill();
@@ -255,7 +255,7 @@ async fn a_cursor_from_before_moves_there_and_back_gets_each_transaction() {
     }
     counter.check_every_cursor(home).await;
 
-    // This block travels in two pieces.
+    // This archive block is large enough to be sent in two pieces.
     let large = "CREATE TABLE large(b); INSERT INTO large SELECT randomblob(900000) FROM json_each('[1,2,3,4,5]')";
     home.api().query("shop", large).ok().await;
     cluster.move_to("shop", 1).await;

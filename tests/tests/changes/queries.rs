@@ -14,7 +14,7 @@ use crate::node_program;
 
 const WRITERS: u64 = 6;
 const WRITES: u64 = 40;
-/// So many states of each socket are read from the history.
+/// The number of states per socket that are checked against the history.
 const SAMPLES: usize = 8;
 
 const SCHEMA: &str = "CREATE TABLE messages (id INTEGER PRIMARY KEY, room, body);

@@ -1,4 +1,4 @@
-//! Open streams and sockets keep to rights, and outlast their sources.
+//! Open streams and sockets enforce permissions, and survive the loss of their upstream nodes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -20,7 +20,7 @@ use crate::node_program;
 const WAIT_MAX: Duration = Duration::from_secs(40);
 const TABLE: &str = "CREATE TABLE t (n INTEGER PRIMARY KEY)";
 
-/// One connection, which is never opened again.
+/// A connection that never reconnects.
 enum Connection {
     Lines(Box<reqwest::Response>, Vec<u8>),
     Socket(Box<WebSocketStream<MaybeTlsStream<TcpStream>>>),
@@ -139,7 +139,7 @@ impl Subscribers {
         Self { streams, queries }
     }
 
-    /// The next news of each must be the row `n`.
+    /// Asserts that each subscriber's next update is row `n`.
     async fn get_row(&mut self, n: u64) {
         for stream in &mut self.streams {
             stream.expect("/changes/0/after/n", json!(n)).await;
@@ -294,7 +294,7 @@ async fn each_watch_of_a_socket_has_only_what_its_own_token_allows() {
         greeted.send(json!({ "type": "changes", "id": 1 })).await;
         greeted.expect("/status", json!(403)).await;
 
-        // A relay was opened with this token.
+        // Revoke the token with which the upstream relay connection was opened.
         revoke(primary, name).await;
         assert_eq!(socket.expect("/status", json!(401)).await["id"], 1);
         insert(primary, name).await;

@@ -31,7 +31,7 @@ use crate::npm_project::{NpmProject, sources};
 
 /// Where the console's sources are.
 const SOURCES: &str = "crates/gateway/console";
-/// What belongs to them, besides what they need from npm.
+/// The console's source files, excluding npm dependencies.
 const PARTS: [&str; 10] = [
     "package.json",
     "package-lock.json",
@@ -51,7 +51,7 @@ const BROWSERS: [&str; 3] = [
     "/usr/bin/chromium-browser",
     "/usr/bin/google-chrome",
 ];
-/// Longest that a script may take between two of its wishes, on a busy machine.
+/// The timeout for a script's next request to the test, on a busy machine.
 const SCRIPT_WAIT: Duration = Duration::from_secs(240);
 
 pub(crate) fn browser() -> Option<&'static str> {
@@ -62,16 +62,16 @@ pub(crate) fn browser() -> Option<&'static str> {
     found
 }
 
-/// A script that drives a browser, and says what it wants done meanwhile.
+/// A script that drives a browser, and requests actions from the test on its standard output.
 pub(crate) struct Script {
     process: Child,
     lines: BufReader<ChildStdout>,
-    // Last: its files go when it has ended.
+    // Declared last, so that the script's files are deleted after its process has exited.
     _home: NpmProject,
 }
 
 impl Script {
-    /// Starts it for the page at `url`. `None` where it cannot be had.
+    /// Starts the script for the page at `url`. Returns `None` if Chromium or npm is unavailable.
     async fn start(name: &str, url: &str) -> Option<Self> {
         Self::start_with(name, url, &[]).await
     }
@@ -100,7 +100,7 @@ impl Script {
         })
     }
 
-    /// Waits until it wants `word` done. Panics if it ends, or wants something else.
+    /// Waits until the script requests the action `word`. Panics if it exits or requests another.
     async fn wants(mut self, word: &str) -> Self {
         let reading = spawn_blocking(move || {
             let mut line = String::new();
@@ -116,13 +116,13 @@ impl Script {
         script
     }
 
-    /// Tells it that it was done.
+    /// Notifies the script that the requested action is done.
     fn done(&mut self) {
         let input = self.process.stdin.as_mut().expect("its input is a pipe");
         writeln!(input, "done").expect("answer the script");
     }
 
-    /// Waits until it has ended, and asserts that it ended well.
+    /// Waits for the script to exit, and asserts that it succeeded.
     pub(crate) async fn ends(mut self) {
         let ending = spawn_blocking(move || {
             let ended = self.process.wait().expect("wait for node");
@@ -138,7 +138,7 @@ impl Script {
 
 impl Drop for Script {
     fn drop(&mut self) {
-        // It has ended by itself unless the test failed.
+        // The script has already exited, unless the test failed.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -187,7 +187,7 @@ async fn console_of_a_replica_runs_queries_and_shows_how_a_region_falls_behind()
     cluster.stop().await;
 }
 
-/// At stake: what a person sees of a table is what it holds, and nothing is lost by a slip.
+/// The console must show a table's true content, and an accidental click must lose no data.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_are_browsed_explained_saved_and_dropped_by_name() {
     let cluster = Cluster::start(
@@ -200,7 +200,7 @@ async fn tables_are_browsed_explained_saved_and_dropped_by_name() {
     }
 }
 
-/// At stake: a day's work, with its mistakes, needs nothing but a browser.
+/// A typical day's work, including its mistakes, must need only a browser.
 #[tokio::test(flavor = "multi_thread")]
 async fn user_works_for_a_day_at_a_desk_and_on_a_phone() {
     let cluster = Cluster::start(node_program(), &[]).await;
@@ -209,7 +209,7 @@ async fn user_works_for_a_day_at_a_desk_and_on_a_phone() {
     }
 }
 
-/// At stake: one database is found among many, and none passes for current that lacks a migration or did not answer.
+/// Search must find one database among many. One that lacks a migration or did not respond must not show as up to date.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_databases_are_searched_sorted_and_checked_for_migrations() {
     let cluster = Cluster::start(node_program(), &[]).await;
@@ -218,7 +218,7 @@ async fn all_databases_are_searched_sorted_and_checked_for_migrations() {
     }
 }
 
-/// At stake: the grid reaches every row, and an edit changes exactly what the user saw and meant.
+/// The grid reaches every row, and an edit changes exactly what the user saw and meant.
 #[tokio::test(flavor = "multi_thread")]
 async fn grid_scrolls_through_a_million_rows_and_edits_awkward_tables() {
     let cluster = Cluster::start(node_program(), &[]).await;
@@ -227,7 +227,7 @@ async fn grid_scrolls_through_a_million_rows_and_edits_awkward_tables() {
     }
 }
 
-/// At stake: the grid shows what others write, and never moves an edit or a selection to another row.
+/// The grid shows what others write, and never moves an edit or a selection to another row.
 #[tokio::test(flavor = "multi_thread")]
 async fn grid_follows_changes_and_says_when_it_cannot() {
     let cluster = Cluster::start(node_program(), &[]).await;

@@ -1,4 +1,4 @@
-//! Ten files of the kinds that people have go in and come out equal: by the program, the shell and the console.
+//! Ten typical user files survive an import and export unchanged: through the CLI, the shell and the console.
 
 use std::fs;
 use std::path::Path;
@@ -21,7 +21,7 @@ const PHONE: &str = "PRAGMA encoding='UTF-16le'; PRAGMA journal_mode=WAL;
     INSERT INTO chats VALUES (1, 0); INSERT INTO messages VALUES (1, 'Grüezi 🌊');";
 const SEARCH: &str = "CREATE VIRTUAL TABLE notes USING fts5(body, tokenize='porter');
     INSERT INTO notes (rowid, body) VALUES (4, 'rising tides'), (8, 'low water');";
-/// What the files of text hold, with `$` for the table.
+/// The content of the text files as SQL, with `$` for the table name.
 const TOWNS: &str = "CREATE TABLE $ (id INTEGER, name TEXT, code TEXT);
     INSERT INTO $ VALUES (1, 'Zürich; €' || char(10) || 'See', '007'), (2, NULL, '010');";
 

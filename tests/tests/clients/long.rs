@@ -102,7 +102,7 @@ async fn embedded_replicas_hold_a_gigabyte() {
     }
 }
 
-/// The node has forgotten the client by then, and the history does not reach back to the state that it has.
+/// The client returns after the node has dropped its sync state, and after its position has expired from the history.
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded_replicas_come_back_when_nothing_is_known_of_their_time() {
     let both = of_both().await;

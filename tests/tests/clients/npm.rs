@@ -1,6 +1,6 @@
 //! Programs from npm, each at the version that a test names, in a cache beside cargo's.
 //!
-//! Where npm is not installed, or its registry out of reach, tests say so and are skipped, but not on a gate.
+//! Where npm is not installed, or its registry out of reach, the tests are skipped with a message, except in CI.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,12 +10,12 @@ use tidemark_skip::skipped;
 use tidemark_tests::program::{self, Ran};
 use tokio::sync::Mutex;
 
-/// Installations under way: one at a time in this process.
+/// Serializes installations within this process.
 static INSTALLING: Mutex<()> = Mutex::const_new(());
 
 /// Longest that an installation may take.
 const INSTALL_WAIT: Duration = Duration::from_secs(300);
-/// Longest that Node.js may take to say its version, on a busy machine.
+/// The timeout for `node --version`, on a busy machine.
 const VERSION_WAIT: Duration = Duration::from_secs(60);
 /// The first version of Node.js that wrangler runs on: major, minor.
 const NODE_MIN: (u32, u32) = (22, 12);
@@ -33,7 +33,7 @@ pub(crate) async fn package(name: &str, version: &str) -> Option<PathBuf> {
         return Some(package);
     }
     std::fs::create_dir_all(&cache).expect("make the cache of packages");
-    // Under its name only when it is whole: another process may be installing it too.
+    // Install into a temporary folder and rename it: another process may be installing the same package.
     let making = tempfile::tempdir_in(&cache).expect("make a temporary directory");
     let mut install = Command::new("npm");
     install
@@ -72,7 +72,7 @@ fn version(ran: &Ran) -> Option<(u32, u32)> {
     Some((number()?, number()?))
 }
 
-/// The program of workerd itself, which its package has in one per platform.
+/// The workerd binary, which comes in a platform-specific package.
 pub(crate) async fn workerd(version: &str) -> Option<PathBuf> {
     let scope = package("workerd", version)
         .await?

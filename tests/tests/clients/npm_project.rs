@@ -12,22 +12,21 @@ use tidemark_skip::skipped;
 use tidemark_tests::program;
 use tokio::sync::Mutex;
 
-/// One at a time installs packages.
+/// Serializes installations within this process.
 static INSTALLING: Mutex<()> = Mutex::const_new(());
 /// Longest that an installation may take.
 const INSTALL_WAIT: Duration = Duration::from_secs(300);
-/// What says which packages the sources need.
+/// The files that list a project's dependencies.
 const LISTS: [&str; 2] = ["package.json", "package-lock.json"];
 
-/// A folder that is like one of the repository, with its packages.
+/// A temporary copy of a repository folder, with its npm packages installed.
 pub(crate) struct NpmProject {
     home: PathBuf,
     _repository: TempDir,
 }
 
 impl NpmProject {
-    /// A copy of these parts of `folder`, which is named from the root of the repository, as the parts are from there.
-    /// Such may be outside of it.
+    /// Copies `parts` of `folder`. `folder` is relative to the repository; `parts` are relative to `folder`, and may lie outside it.
     pub(crate) async fn open(folder: &str, parts: &[&str]) -> Option<Self> {
         let sources = sources(folder);
         let packages = packages(&sources).await?;
@@ -71,7 +70,7 @@ async fn packages(sources: &Path) -> Option<PathBuf> {
         return Some(installed);
     }
     fs::create_dir_all(&cache).expect("make the cache of packages");
-    // Under its name only when it is whole: another process may be installing it too.
+    // Install into a temporary folder and rename it: another process may be installing the same packages.
     let making = tempfile::tempdir_in(&cache).expect("make a temporary directory");
     for list in LISTS {
         copy(&sources.join(list), &making.path().join(list));
@@ -93,7 +92,7 @@ async fn packages(sources: &Path) -> Option<PathBuf> {
     None
 }
 
-/// Makes `to` what `from` is: a file, or a folder with all in it.
+/// Copies a file, or a folder recursively.
 pub(crate) fn copy(from: &Path, to: &Path) {
     if from.is_dir() {
         fs::create_dir_all(to).expect("make a folder of the project");

@@ -1,6 +1,6 @@
-//! Programs from PyPI, each list of them in an environment of its own, in a cache beside cargo's.
+//! PyPI packages, in one cached virtual environment for each requirements file.
 //!
-//! A list says the version of every package, so that the same ones run everywhere.
+//! A requirements file pins every version, so that the same packages run everywhere.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use tidemark_skip::skipped;
 use tidemark_tests::program;
 use tokio::sync::Mutex;
 
-/// Installations under way: one at a time in this process.
+/// Serializes installations within this process.
 static INSTALLING: Mutex<()> = Mutex::const_new(());
 
 /// Longest that an installation may take.
@@ -31,8 +31,8 @@ pub(crate) async fn with(requirements: &str) -> Option<PathBuf> {
         return Some(python);
     }
     std::fs::create_dir_all(&cache).expect("make the cache of packages");
-    // Under its name only when it is whole: another process may be installing it too. An environment can be moved
-    // as long as its programs are run through its Python.
+    // Install into a temporary folder and rename it: another process may be installing too. An environment can be moved as long as
+    // its programs are run through its Python.
     let making = tempfile::tempdir_in(&cache).expect("make a temporary directory");
     let mut make = Command::new("python3");
     make.args(["-m", "venv"]).arg(making.path());
@@ -45,7 +45,7 @@ pub(crate) async fn with(requirements: &str) -> Option<PathBuf> {
             "--quiet",
             "--disable-pip-version-check",
         ])
-        // Python compiles the modules that a test imports, which are far fewer.
+        // Skip precompiling: Python compiles the few modules that a test imports.
         .args(["--no-deps", "--no-compile"])
         .arg("--requirement")
         .arg(&list);
@@ -63,7 +63,7 @@ pub(crate) async fn with(requirements: &str) -> Option<PathBuf> {
     Some(python)
 }
 
-/// Tells two lists apart.
+/// Hashes a requirements file, as its cache key.
 fn digest(text: &str) -> u64 {
     use std::hash::{DefaultHasher, Hash, Hasher};
     let mut hasher = DefaultHasher::new();

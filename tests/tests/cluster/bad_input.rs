@@ -1,5 +1,5 @@
-//! Whatever a client sends: an answer in the 4xx that names what is wrong, nothing applied, the
-//! connection and the node as good as before. Asked at the primary and at a replica.
+//! Bad requests get a 4xx that names the problem, apply nothing, and leave the connection and the node usable. Tested at the primary
+//! and at a replica.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use tidemark_tests::{Api, Cluster, HttpConnection, Place, wait};
 
 use crate::node_program;
 
-/// D1's words to whoever would begin or end a transaction.
+/// Part of the D1 API's error for statements that begin or end a transaction.
 const TRANSACTION: &str = "each request is one transaction";
 
 /// One bad request and what must come back.
@@ -16,7 +16,7 @@ struct Case {
     headers: Vec<(&'static str, String)>,
     status: u16,
     code: u64,
-    /// What the message names, without regard to case.
+    /// Text that the error message must contain, ignoring case.
     names: &'static str,
 }
 
@@ -55,7 +55,7 @@ fn cases(foreign_bookmark: &str, bookmark: &str) -> Vec<Case> {
         damaged
     };
     vec![
-        // Not what a query looks like.
+        // Malformed request bodies.
         body("", 400, 7400, "malformed"),
         body(
             "{\"sql\": \"INSERT INTO t VALUES (1)\"",
@@ -99,7 +99,7 @@ fn cases(foreign_bookmark: &str, bookmark: &str) -> Vec<Case> {
             7500,
             "No SQL statements",
         ),
-        // Too much.
+        // Limits exceeded.
         body(
             json!({ "sql": format!("SELECT '{}'", "x".repeat(33 << 20)) }).to_string(),
             413,
@@ -126,7 +126,7 @@ fn cases(foreign_bookmark: &str, bookmark: &str) -> Vec<Case> {
         ),
         body(with(json!([])).to_string(), 400, 7500, "parameter bindings"),
         sql("SELECT ?99999", "variable number must be between"),
-        // Not SQL, or not here.
+        // Invalid SQL, or SQL that fails in this database.
         sql("SELEC 1", "near \"SELEC\""),
         sql("SELECT * FROM nowhere", "nowhere"),
         sql("SELECT nothing FROM t", "nothing"),

@@ -1,5 +1,4 @@
-//! `tidemark-read`: an answer misses nothing that the contract says it must have, or there is none, whatever is
-//! cut or stands still.
+//! The `tidemark-read` header: a read is as fresh as requested or fails, even under partitions and pauses.
 
 use std::time::{Duration, Instant};
 
@@ -11,14 +10,14 @@ use crate::node_program;
 const BOUND: Duration = Duration::from_secs(2);
 const COUNT: &str = "SELECT count(*) AS n FROM t";
 
-/// What a replica says to a read within [`BOUND`].
+/// The outcome of a replica read with the staleness limit [`BOUND`].
 #[derive(Debug, PartialEq, Eq)]
 enum Said {
-    /// So many rows are there, in a copy of its own, which misses at most this many milliseconds.
+    /// Served locally: the row count, and the maximum staleness in milliseconds.
     Here(u64, u64),
-    /// The primary's answer, and why.
+    /// Forwarded to the primary: the row count, and the reason for forwarding.
     Primary(u64, String),
-    /// None: the kind of the failure.
+    /// Failed, with this error kind.
     Nothing(String),
 }
 
@@ -52,7 +51,7 @@ async fn ask(api: &Api, on_miss: &str) -> Said {
     }
 }
 
-/// A primary with the table `t`, and a replica that answers for itself.
+/// A primary with the table `t`, and a replica that serves reads locally.
 async fn started() -> LaggingCluster {
     let cluster = LaggingCluster::start(node_program(), 11).await;
     let primary = cluster.primary.api();
@@ -89,7 +88,7 @@ async fn proved(replica: &Api) -> Instant {
     .await
 }
 
-/// From `cut` on nothing new reaches the replica: it answers for as long as the bound allows, and then says no.
+/// Checks that a replica partitioned at `cut` serves reads while the staleness bound allows, and then rejects them.
 async fn refuses_once_the_bound_has_passed(replica: &Api, proved: Instant, cut: Instant) {
     wait::soon("the replica refuses", async || {
         let asked = cut.elapsed();
@@ -151,7 +150,7 @@ async fn replica_that_is_cut_off_answers_within_the_bound_only_as_long_as_that_l
     let cut = Instant::now();
     insert(&cluster.primary).await;
     refuses_once_the_bound_has_passed(&replica, proved, cut).await;
-    // Another one, whose way is good, has the write within the bound.
+    // Another replica, whose link is intact, has the write within the bound.
     let other = cluster.replicas[1].api();
     wait::soon("another replica has it", async || {
         matches!(ask(&other, "error").await, Said::Here(1, _)).then_some(())

@@ -1,5 +1,5 @@
-//! A large script of SQL goes in through the HTTP API as it is, and comes back from a replica as the sqlite3 program
-//! has it. The script is drawn from a seed; `long::chinook` does the same with a real data set.
+//! Loads a large SQL script through the HTTP API, reads it back from a replica, and compares with sqlite3. The script is generated
+//! from a seed; `long::chinook` does the same with a real data set.
 
 use std::fmt::Write;
 
@@ -8,7 +8,7 @@ use tidemark_tests::{Cluster, Place, Seed, sqlite3, wait};
 
 use crate::node_program;
 
-/// Tables of the drawn script. Each but the first refers to the one before it.
+/// Tables of the generated script. Each but the first refers to the one before it.
 const TABLES: usize = 11;
 /// Rows of each table.
 const ROWS: usize = 1500;

@@ -57,7 +57,7 @@ impl Dev {
         std::fs::read_to_string(&self.printed).expect("read what dev printed")
     }
 
-    /// The printed command that starts like this, with the lines that it goes on.
+    /// The printed command that begins with `start`, including its continuation lines.
     fn command(&self, start: &str) -> String {
         let text = self.text();
         let from = text.find(&format!("  {start}")).expect(start);
@@ -83,7 +83,7 @@ impl Dev {
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        // It has ended by itself unless the test failed.
+        // The process has already exited, unless the test failed.
         let _ = self.process.kill();
         let _ = self.process.wait();
         if std::thread::panicking() {

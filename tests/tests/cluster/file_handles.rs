@@ -1,4 +1,4 @@
-//! A node that may open few files.
+//! Nodes with a low limit on open files.
 
 use std::path::Path;
 
@@ -48,7 +48,7 @@ async fn writes_to_more_databases_than_can_be_open_succeed_and_outlast_a_crash()
         .for_each_concurrent(4, insert)
         .await;
 
-    // The log has both writes of each, and most files are ahead of the first.
+    // The log has both writes of each database, and most database files are already past the first.
     node.kill();
     node.start();
     node.ready().await;
@@ -103,7 +103,7 @@ async fn replica_opens_no_more_copies_than_it_has_handles_for() {
     assert_has_had_handles(&replica);
 }
 
-/// At stake: after a restart all subscribers come at once, and a voter exits if its log cannot open a database.
+/// After a restart all subscribers reconnect at once. A voter exits if it has no handles left to apply its log.
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_of_subscribers_opens_databases_in_turns() {
     let directory = tempfile::tempdir().expect("make a directory");

@@ -1,5 +1,4 @@
-//! The promise in one page: write anywhere, read your own write at any replica, and see how old a read
-//! is that did not ask for anything.
+//! The core guarantees: write anywhere, read your own write at any replica, and see how stale an unconstrained read is.
 
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ async fn write_through_one_region_is_read_at_another_by_its_bookmark() {
         .query("shop", "CREATE TABLE visits (page TEXT)")
         .ok()
         .await;
-    // The replica knows the database once it has been told of it, and answers for itself from then on.
+    // Wait until the replica has received the new database, and so serves it locally.
     wait::soon("APAC follows the new database", async || {
         let status = apac.status().await.ok()?;
         status
@@ -48,7 +47,7 @@ async fn write_through_one_region_is_read_at_another_by_its_bookmark() {
     let read = apac
         .query(&uuid, "SELECT page FROM visits")
         .bookmark(&write.bookmark())
-        // On a busy machine the stream may be late, and the read forwarded.
+        // Forbid forwarding, which a lagging replica on a busy machine would otherwise do.
         .header("tidemark-on-miss", "error")
         .ok()
         .await;

@@ -1,4 +1,4 @@
-//! Where data lies: a database with a jurisdiction never leaves it, and how far the others' replicas are is told.
+//! Data residency: a database never leaves its jurisdiction, and the API reports the progress of each database's replicas.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -55,7 +55,7 @@ async fn database_with_a_jurisdiction_is_made_and_held_in_that_alone() {
     assert_eq!(ours["primary_location_hint"], "weur");
     let sql = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (7)";
     let written = primary.query("ours", sql).ok().await;
-    // Made later: a replica that has it knows of the other.
+    // This database is created later, so a replica that has it has also seen the creation of `ours`.
     let everywhere = primary.create("everywhere").await;
     let made = "CREATE TABLE t (id INTEGER PRIMARY KEY)";
     primary.query("everywhere", made).ok().await;

@@ -1,4 +1,4 @@
-//! The log on standard error, and whoever should read it and does not.
+//! Logging to standard error, including when its reader stalls.
 
 use std::process::{Child, Command, Stdio};
 
@@ -6,7 +6,7 @@ use tidemark_tests::{Api, Cell, Layout, free_ports, signal, wait};
 
 use crate::node_program;
 
-/// More than a node that starts and stops has to say, by far.
+/// Far more than the number of lines that a node logs at start and shutdown.
 const WRITES: usize = 300;
 
 /// A process that is killed if the test fails.
@@ -14,13 +14,13 @@ struct Killed(Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // It has ended by itself unless the test failed.
+        // The process has already exited, unless the test failed.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// At stake: a disk that fills up with lines of each write, and an alarm at each restart.
+/// A log line per write would fill the disk, and an error at shutdown would raise an alert at each restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_at_work_logs_no_line_for_each_write_and_stops_without_a_complaint() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -31,7 +31,7 @@ async fn a_node_at_work_logs_no_line_for_each_write_and_stops_without_a_complain
         .args(["--cluster-secret", "secret-of-the-test"])
         .arg("--data")
         .arg(directory.path().join("data"))
-        // What is logged by default.
+        // Use the default log level.
         .env_remove("RUST_LOG")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -63,7 +63,7 @@ async fn a_node_at_work_logs_no_line_for_each_write_and_stops_without_a_complain
     }
 }
 
-/// The voters that are left miss the ones that have stopped, and so does the replica: that is no error of theirs.
+/// During a shutdown, the remaining voters and the replica lose their peers. They must not log that as an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cell_that_is_stopped_reports_no_error() {
     let mut cell = Cell::start(node_program()).await;
@@ -73,7 +73,7 @@ async fn a_cell_that_is_stopped_reports_no_error() {
     cell.stop().await;
     for node in cell.nodes() {
         let log = node.log();
-        // By default the library of consensus is silent: it calls each call that a stop cuts short an error.
+        // Ignore openraft, whose logs are off by default: it logs an error for each call that a shutdown interrupts.
         let errors: Vec<_> = log
             .lines()
             .filter(|line| line.contains(" ERROR ") && !line.contains(" openraft::"))
@@ -82,7 +82,7 @@ async fn a_cell_that_is_stopped_reports_no_error() {
     }
 }
 
-/// At stake: what else there is to read in the log of an outage.
+/// Repeated retry messages would drown out the rest of an outage's log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_gone_costs_one_line_and_not_one_for_each_try() {
     let layout = Layout {
@@ -102,7 +102,7 @@ async fn a_node_that_is_gone_costs_one_line_and_not_one_for_each_try() {
     })
     .await;
     cell.voters[0].kill();
-    // The first may have been under way: its outcome is unknown, which has a line of its own.
+    // The first write may have been in flight. Its outcome is unknown, which is logged separately.
     wait::soon("the replica knows that nobody leads", async || {
         (write().await.ok()?.status == 503).then_some(())
     })
@@ -115,7 +115,7 @@ async fn a_node_that_is_gone_costs_one_line_and_not_one_for_each_try() {
         (write().await.ok()?.status == 200).then_some(())
     })
     .await;
-    // Lines are written beside the requests: all of them are there once the node has ended.
+    // Logging is asynchronous, so the log is complete only after the node has exited.
     cell.stop().await;
     let log = cell.replicas[0].log();
     let told = |what: &str| log.lines().filter(|line| line.contains(what)).count();
@@ -140,7 +140,7 @@ async fn node_whose_log_nobody_reads_goes_on_and_counts_what_it_drops() {
         .arg(directory.path().join("data"))
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        // A pipe takes 64 KiB, and then whoever writes waits.
+        // A pipe holds 64 KiB, and then blocks its writer.
         .stderr(Stdio::piped())
         .spawn()
         .expect("start a node");

@@ -1,5 +1,5 @@
-//! Migrations that make a table anew, as SQLite's manual has it: with foreign keys off, or dropping the old table
-//! deletes what refers to it.
+//! Migrations that rebuild a table, as SQLite's manual describes. Foreign keys must be off, or dropping the old table deletes the
+//! rows that refer to it.
 
 mod command;
 
@@ -38,7 +38,7 @@ async fn a_table_is_made_anew_through_a_replica_and_nothing_that_refers_to_it_is
     let (primary, apac) = (cluster.primary.api(), cluster.replicas[0].api());
     primary.create("library").await;
     primary.query("library", SCHEMA).ok().await;
-    // As everybody who does not know better: the books go with their authors.
+    // Control: with foreign keys left on, dropping the authors cascades to their books.
     primary.create("lost").await;
     primary.query("lost", SCHEMA).ok().await;
     let careless = MIGRATION.replace("PRAGMA foreign_keys = OFF;", "");
@@ -58,7 +58,7 @@ async fn a_table_is_made_anew_through_a_replica_and_nothing_that_refers_to_it_is
         assert_eq!(titles, ["Bugs", "Compilers", "Notes"]);
     }
 
-    // Enforced again: by the next request, and at the end of one that turns them off.
+    // Foreign keys are enforced again in the next request, and at the end of a request that turns them off.
     let insert = "INSERT INTO books VALUES (30, 'Nobody''s', 7)";
     let refused = apac
         .query("library", insert)

@@ -1,5 +1,5 @@
-//! A client that asks the nearest node: it finds it, moves on when it dies, comes back when it is there again, and
-//! its sessions read their own writes wherever they are.
+//! A client that uses the nearest node: it finds that node, fails over when it dies, and returns when it recovers. Sessions read
+//! their own writes throughout.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tidemark_tests::{Cluster, Place, wait};
 
 use crate::node_program;
 
-/// Short, so that a test sees many looks.
+/// The interval between latency probes. It is short, so that a test sees many.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const FAR: Duration = Duration::from_millis(120);
 const MIDDLE: Duration = Duration::from_millis(40);
@@ -30,7 +30,7 @@ async fn start() -> (Cluster, Client, Database) {
     (cluster, client, database)
 }
 
-/// Counts a visit and reads the count, in one session; says who answered the read.
+/// Counts a visit and reads the count, in one session. Returns the region that served the read.
 async fn visit(session: &Session, visits: &mut i64) -> String {
     let count = session.prepare("UPDATE visit SET n = n + 1 WHERE id = 1");
     count.run().await.expect("a visit is counted");
@@ -98,7 +98,7 @@ async fn way_that_becomes_long_and_a_replica_that_is_cut_off_are_left() {
     cluster.fronts[1].set_link(Link::with_delay(2 * MIDDLE));
     visit_until("EEUR", &session, &mut visits).await;
 
-    // It answers still, and has lost its primary.
+    // The EEUR replica still responds to clients, but is partitioned from its primary.
     cluster.links[1].cut_both();
     visit_until("WEUR", &session, &mut visits).await;
     cluster.links[1].heal_both();

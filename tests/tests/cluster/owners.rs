@@ -100,7 +100,7 @@ async fn token_without_history_gets_no_value_that_was_removed() {
         assert_eq!(past.status, 403, "{}", past.text);
     }
 
-    // Nor does it get the link to a past state that somebody else exports.
+    // A token without the history right cannot get the link to another token's export of a past state.
     let begin = json!({ "output_format": "polling" });
     let mut export = ask(&leader, ROOT, "export", &at, begin).await;
     let job = &export.json["result"]["at_bookmark"];

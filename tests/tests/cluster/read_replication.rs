@@ -1,7 +1,6 @@
-//! Read replication switched off and on again, with D1's own PATCH, under a session that goes on.
+//! Read replication is disabled and enabled with D1's PATCH, while a session keeps running.
 //!
-//! What is at stake: replicas hold nothing of a database that is not to be replicated, and whoever speaks to
-//! them does not notice but for the way to the primary.
+//! Replicas must keep no files of an unreplicated database, and their clients must notice only the extra latency.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,9 +15,9 @@ use tidemark_tests::{Api, Cluster, Node, Place, wait};
 use crate::node_program;
 
 const NAME: &str = "shop";
-/// One way to the farther replica.
+/// The one-way delay to the farther replica.
 const FAR: Duration = Duration::from_millis(10);
-/// Steps of the session that show that it goes on.
+/// The number of reads that show that the session makes progress.
 const STEPS: usize = 30;
 
 /// A session that writes at one replica and reads at the other, in turn.
@@ -37,7 +36,7 @@ impl Shopper {
         Self { stop, reads, task }
     }
 
-    /// Who answers the next reads.
+    /// Waits for `more` reads, and returns which region's replica served each.
     async fn next(&self, more: usize) -> Vec<Option<String>> {
         let before = self.reads.lock().len();
         wait::soon("the session goes on", async || {
@@ -48,7 +47,7 @@ impl Shopper {
         self.reads.lock()[before..].to_vec()
     }
 
-    /// Waits until both replicas answer by themselves.
+    /// Waits until both replicas serve reads locally.
     async fn until_both_answer(&self) {
         wait::soon("both replicas answer by themselves", async || {
             let latest = self.next(2).await;
@@ -136,11 +135,11 @@ async fn replication_switched_off_and_on_drops_files_and_fetches_them_under_a_se
     shopper.until_both_answer().await;
 
     for round in 0..3 {
-        // A replica hands it on.
+        // The replica forwards this request to the primary.
         switch(&cluster.replicas[round % 2], "disabled").await;
         until_files(&cluster, &uuid, false).await;
         let reads = shopper.next(STEPS).await;
-        // The first may have been under way.
+        // Skip the first read, which may have been in flight during the switch.
         assert_eq!(reads[1..], vec![None; reads.len() - 1], "who answered");
         for replica in &cluster.replicas {
             let status = replica.api().status().await.expect("a status");
@@ -155,7 +154,7 @@ async fn replication_switched_off_and_on_drops_files_and_fetches_them_under_a_se
 
         switch(&cluster.primary, "auto").await;
         if round > 0 {
-            // At once, before anybody has dropped or fetched anything.
+            // Toggle again immediately, before any replica has dropped or fetched its copy.
             switch(&cluster.primary, "disabled").await;
             switch(&cluster.primary, "auto").await;
         }

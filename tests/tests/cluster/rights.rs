@@ -1,4 +1,4 @@
-//! Tokens that say who may do what, on a real cluster: what SQL says does not matter, what the token says does.
+//! Token rights on a real cluster: no SQL can do more than the token allows.
 
 use std::process::Command;
 
@@ -11,7 +11,7 @@ use tidemark_tests::{Api, Cluster, Node, Place, Reply, wait};
 
 use crate::node_program;
 
-/// Opens everything.
+/// A static token with all rights.
 const ADMINISTRATOR: &str = "token-of-the-file";
 
 fn tidemark(words: &[&str]) -> String {
@@ -135,7 +135,7 @@ async fn token_that_may_only_read_changes_nothing_by_any_sql_or_protocol() {
             assert_eq!(refused.status, 403, "{text}: {}", refused.text);
             assert!(refused.error().1.contains("'write'"), "{}", refused.text);
         }
-        // Whatever comes of these, they change nothing.
+        // These statements may succeed or fail, but must change nothing.
         for text in ["PRAGMA optimize", "PRAGMA user_version = 7", "VACUUM"] {
             sql(api, &reader, text).await;
         }
@@ -150,7 +150,7 @@ async fn token_that_may_only_read_changes_nothing_by_any_sql_or_protocol() {
         assert_eq!(read.rows()[0]["n"], 2, "{}", read.text);
         assert_eq!(read.bookmark(), before, "nothing was written");
 
-        // Who writes rows does not change tables.
+        // The right to write rows does not allow schema changes.
         let refused = sql(api, &writer, "DROP TABLE item").await;
         assert_eq!(refused.status, 403, "{}", refused.text);
         assert!(refused.error().1.contains("'schema'"), "{}", refused.text);
@@ -240,7 +240,7 @@ async fn audit_trail_says_who_did_and_was_refused_what_and_has_no_secret() {
     }
 }
 
-/// The map takes its count from running totals, and the status from each database.
+/// The cluster map counts commits from running totals, and the status from each database. They must agree.
 #[tokio::test(flavor = "multi_thread")]
 async fn map_counts_the_commits_of_the_databases_that_a_token_sees() {
     let files = tempfile::tempdir().expect("a directory");
@@ -313,7 +313,7 @@ async fn map_counts_the_commits_of_the_databases_that_a_token_sees() {
         (databases.len() == 4).then_some(())
     })
     .await;
-    // Without a leader, the replica draws the map itself.
+    // Without a leader, the replica builds the cluster map itself.
     cluster.primary.kill();
     check(&cluster.replicas[0]).await;
     cluster.primary.kill_and_restart().await;

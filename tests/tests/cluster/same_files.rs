@@ -83,7 +83,7 @@ async fn work(api: &Api, random: &mut fastrand::Rng) {
          UPDATE {table} SET k = 'spilled twice ' || id WHERE id % 5 = 0;"
     ))
     .await;
-    // A large one that fails at its end leaves nothing.
+    // A large transaction that fails at its end leaves no trace.
     let failing = format!(
         "UPDATE {table} SET k = hex(randomblob(100)), b = randomblob(3000); \
          INSERT INTO {table} VALUES (1, 'taken', NULL);"

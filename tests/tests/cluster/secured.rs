@@ -1,4 +1,4 @@
-//! A secure cluster from what `tidemark cluster` makes, and from nothing else.
+//! Runs a secure cluster from only the files that `tidemark cluster` generates.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,7 +27,7 @@ fn tidemark(words: &[&str]) -> String {
 struct Secured {
     /// Three voters, and a replica.
     nodes: Vec<Node>,
-    // Last: the directory goes when the processes have.
+    // Declared last, so that the directory is deleted after the processes have exited.
     home: TempDir,
 }
 
@@ -51,7 +51,7 @@ impl Secured {
         cluster
     }
 
-    /// The folder that was made.
+    /// The folder that `tidemark cluster` generated.
     fn dir(&self) -> PathBuf {
         self.home.path().join("cluster")
     }
@@ -66,20 +66,20 @@ impl Secured {
         tidemark(&[&["cluster", what, "--dir", &dir], words].concat())
     }
 
-    /// A token, by the key of the folder.
+    /// Creates a token signed with the cluster's key.
     fn token(&self, words: &[&str]) -> String {
         let key = self.path("token-key.pem");
         let token = tidemark(&[&["token", "create", "--key", &key], words].concat());
         token.trim_end().to_owned()
     }
 
-    /// The first token, for everything.
+    /// The generated administrator token, which has all rights.
     fn administrator(&self) -> String {
         let token = std::fs::read_to_string(self.path("administrator.token"));
         token.expect("the first token").trim_end().to_owned()
     }
 
-    /// Writes these files at each node that has them, and waits until they count there.
+    /// Overwrites these files on each node that has them, and waits until the node has reloaded them.
     async fn change(&self, files: &[(&str, &str)]) {
         const SAID: &str = "was changed, and counts as it is now";
 
@@ -118,7 +118,7 @@ fn node(home: &Path, name: &str) -> Node {
     )
 }
 
-/// Starts the node by the command that was printed for it, and has it ask others for their certificates.
+/// Starts the node with the command that was printed for it, and makes it require certificates from its peers.
 fn begin(node: &mut Node, told: &str, dir: &Path) {
     let folder = node.address().to_string().replace(':', "-");
     let mut lines = told.lines().map(str::trim);
@@ -128,7 +128,7 @@ fn begin(node: &mut Node, told: &str, dir: &Path) {
     let [_, role, flag, file] = words[..] else {
         panic!("{line}");
     };
-    // The copy of the folder on the node's machine is the folder itself here.
+    // An operator would copy the folder to the node's machine. The test uses it in place.
     let file = dir.join("nodes").join(file).display().to_string();
     let certificates = ["--node-certificates", "required"].map(str::to_owned);
     let mut words = vec![role.to_owned(), flag.to_owned(), file];
@@ -137,7 +137,7 @@ fn begin(node: &mut Node, told: &str, dir: &Path) {
     node.start();
 }
 
-/// A query by this token.
+/// Builds a query that is authorized with `token`.
 fn sql(node: &Node, token: &str, sql: &str) -> Query {
     let bearer = format!("Bearer {token}");
     let query = node.api().query("shop", sql);
@@ -176,7 +176,7 @@ async fn made_folders_are_all_that_a_cluster_needs_for_tls_and_tokens() {
     create(replica, &administrator).await;
     let text = "CREATE TABLE item (name); INSERT INTO item VALUES ('tea')";
     sql(replica, &administrator, text).ok().await;
-    // Others get less, by the key of the same folder.
+    // The same key also signs tokens with fewer rights.
     let reader = cluster.token(&["--read", "shop"]);
     let read = sql(voter, &reader, "SELECT name FROM item").ok().await;
     assert_eq!(read.rows()[0]["name"], "tea");
@@ -227,7 +227,7 @@ async fn secrets_change_under_load_without_a_failed_request() {
         async move {
             let write = format!("INSERT INTO visit (node) VALUES ({at}) RETURNING id");
             let written = query(&write).ok().await;
-            // At a replica this waits for the stream, which nodes let each other have by the replica secret.
+            // At a replica this read waits for the replication stream, which authenticates with the replica secret.
             let read = format!(
                 "SELECT node FROM visit WHERE id = {}",
                 written.rows()[0]["id"]
@@ -239,7 +239,7 @@ async fn secrets_change_under_load_without_a_failed_request() {
     });
     load.goes_on().await;
 
-    // The new key beside the former, then tokens by it, then the former goes.
+    // Rotate the signing key: add the new key, switch to its tokens, then remove the old key.
     let key = cluster.home.path().join("key.pem").display().to_string();
     let new = tidemark(&["token", "key", "--out", &key]);
     let both = std::fs::read_to_string(cluster.path("token-keys.pem")).expect("the key") + &new;
@@ -273,7 +273,7 @@ async fn secrets_change_under_load_without_a_failed_request() {
     }
     let replica = cluster.nodes.last_mut().expect("a replica");
     assert!(replica.log().contains("replication is connected"));
-    // Nodes that start anew are let in by the new secret alone.
+    // A restarted node authenticates with only the new secret.
     replica.kill_and_restart().await;
     let counted = sql(replica, &successor, "SELECT count(*) AS n FROM visit");
     let counted = counted.header("tidemark-read", "linearizable").ok().await;
@@ -353,7 +353,7 @@ async fn node_with_a_certificate_of_strangers_is_refused_and_both_sides_say_why(
         says(node, WHY).await;
     }
 
-    // It has the secret, and is let in once it has a certificate again.
+    // The replica has the secret, so it is accepted once its valid certificate is restored.
     let streams = |node: &Node| node.log().matches("replication is connected").count();
     let before = streams(replica);
     std::fs::write(&own, good).expect("bring it back");

@@ -1,4 +1,4 @@
-//! `tidemark shell` as a program: at a terminal with somebody who types, and in scripts.
+//! `tidemark shell` as a process: interactively at a terminal, and in scripts.
 
 mod connection;
 mod screen;
@@ -13,7 +13,7 @@ use tidemark_tests::{Cluster, Node, Place, sqlite3};
 use self::terminal::Terminal;
 use crate::node_program;
 
-/// Runs orders and statements in a directory, one after the other.
+/// Runs shell commands and SQL statements in order, in `directory`.
 async fn run(node: &Node, directory: &Path, words: &[&str], commands: &[&str]) -> Output {
     let url = node.url();
     let mut command = tokio::process::Command::new(node_program());
@@ -73,14 +73,14 @@ async fn newcomer_finds_the_way_at_a_terminal() {
     terminal.shows("0 rows · ").await;
     terminal.types("INSERT INTO zips VALUES ('7000');\r");
     terminal.shows("1 changed · ").await;
-    // Nobody has to wait for the prompt.
+    // Typing ahead of the prompt works.
     terminal.types(".mode line\rSELECT * FROM towns;\r");
     terminal.shows("name = Chur").await;
     terminal.shows("shop@ENAM> ").await;
     terminal.types(".explain SELECT * FROM towns ORDER BY name;\r");
     terminal.shows("`--USE TEMP B-TREE FOR ORDER BY").await;
 
-    // What is longer than the screen goes through the pager, and what is said of it does not.
+    // Results longer than the screen go through the pager; their summary line does not.
     let long = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20000) SELECT i FROM n;\r";
     terminal.types(long);
     terminal.shows("paged: i = 20000\r\n20000 rows · ").await;
@@ -97,7 +97,7 @@ async fn newcomer_finds_the_way_at_a_terminal() {
     terminal.types("exit\r");
     assert!(terminal.ends().await.success());
 
-    // Nothing is lost by a pager that is not there.
+    // No output is lost if the pager does not exist.
     let words = [
         "shell",
         "--url",
@@ -117,7 +117,7 @@ async fn newcomer_finds_the_way_at_a_terminal() {
     assert!(history.contains("INSERT INTO towns"), "{history}");
 }
 
-/// Who imports at a node far from the primary reads the rows there with the next statement.
+/// After an import at a replica, the next statement there sees the rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn imported_rows_are_there_at_once_and_come_out_as_sql() {
     let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
@@ -141,7 +141,7 @@ async fn imported_rows_are_there_at_once_and_come_out_as_sql() {
         assert_eq!(names, "Chur\nZürich\n");
     }
 
-    // A branch is opened, and has them as well.
+    // `.branch` opens a new branch, which also has the imported rows.
     let branch = [
         ".branch copy",
         "DELETE FROM towns WHERE id = 1 RETURNING name",

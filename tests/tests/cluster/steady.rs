@@ -1,4 +1,4 @@
-//! Clients that ask each node without ever trying again, while something is changed that they must not notice.
+//! Background clients that send requests to each node without retries, during a change that must cause no errors.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tidemark_tests::wait;
 use tokio::task::JoinSet;
 
-/// Requests at each node that show that it is at work.
+/// The number of requests per node that counts as progress.
 const PROGRESS: usize = 20;
 
-/// See the module.
+/// A running background load, with one client per node.
 pub(crate) struct Steady {
     stop: Arc<AtomicBool>,
     served: Vec<Arc<AtomicUsize>>,
@@ -17,8 +17,7 @@ pub(crate) struct Steady {
 }
 
 impl Steady {
-    /// Begins with a client for each of `nodes`. `ask` sends some requests to the node at this place, panics if one fails, and
-    /// returns how many they were.
+    /// Starts one client per node. `ask` sends requests to the node with the given index, panics if one fails, and returns their number.
     pub(crate) fn begin<F>(nodes: usize, ask: impl Fn(usize) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = usize> + Send,
@@ -61,7 +60,7 @@ impl Steady {
         .await;
     }
 
-    /// Ends it; returns how many requests were served.
+    /// Stops the clients, and returns how many requests were served.
     pub(crate) async fn end(mut self) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.clients.join_next().await {

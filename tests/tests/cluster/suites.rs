@@ -1,4 +1,4 @@
-//! `cargo test` says which suites it leaves to the gate.
+//! `cargo test` prints the suites that it leaves to CI.
 
 use std::io::Write;
 

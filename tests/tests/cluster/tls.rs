@@ -1,4 +1,4 @@
-//! A cluster that strangers can reach: everything goes by TLS, and certificates are changed while it works.
+//! A cluster on an untrusted network: all traffic uses TLS, and certificates are rotated under load.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -10,7 +10,7 @@ use tidemark_tests::{Api, Authority, Cell, Layout, Node, free_ports, wait};
 use crate::node_program;
 use crate::steady::Steady;
 
-/// Requests on one connection, before the next one shakes hands.
+/// The number of requests per connection, after which a client makes a new TLS handshake.
 const ON_A_CONNECTION: usize = 5;
 
 /// Clients that write at each node, on new connections all the time.
@@ -18,7 +18,7 @@ fn load(cell: &Cell, roots: &Path) -> Steady {
     let urls: Vec<_> = cell.nodes().map(Node::url).collect();
     let roots = roots.to_owned();
     Steady::begin(urls.len(), move |at| {
-        // What is believed now: the file changes as well.
+        // Reload the trusted roots, because that file is rotated too.
         let api = Api::believing(&urls[at], &roots);
         async move {
             for _ in 0..ON_A_CONNECTION {
@@ -30,7 +30,7 @@ fn load(cell: &Cell, roots: &Path) -> Steady {
     })
 }
 
-/// Waits until each node has logged this once more than `before` times.
+/// Waits until each node has logged `what` more than `before` times.
 async fn all_say(cell: &Cell, what: &str, before: usize) {
     for node in cell.nodes() {
         wait::soon(&format!("{}: {what}", node.name()), async || {
@@ -79,7 +79,7 @@ async fn certificates_and_their_authority_change_under_load_without_a_failed_req
     load.goes_on().await;
     let served = load.end().await;
 
-    // Nodes shake hands anew as well, and believe the new authority alone.
+    // Restart nodes to force new handshakes between them, which trust only the new authority.
     let leader = cell.leader().await;
     cell.voters[leader].kill_and_restart().await;
     cell.replicas[0].kill_and_restart().await;
@@ -153,7 +153,7 @@ async fn commands_speak_tls_and_nobody_is_served_without() {
         assert!(answer.status.success(), "{words:?}: {answer:?}");
     }
 
-    // Links lead back by the way that the client came.
+    // Upload URLs use the scheme and address that the client connected to.
     let upload = r#"{"action":"init","etag":"0123456789abcdef0123456789abcdef"}"#;
     let import = Api::path("shop/import");
     let upload = api.send(Method::POST, &import, &[], upload);

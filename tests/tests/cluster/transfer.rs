@@ -1,5 +1,5 @@
-//! A file of SQL goes in and a dump comes out while 16 readers and a writer work: no read fails or waits for it, and
-//! the dump is the database, in Tidemark and in SQLite itself.
+//! Imports and exports a SQL file while 16 readers and a writer run. No read fails or blocks, and the dump reproduces the database,
+//! both in Tidemark and in SQLite.
 
 mod applications;
 mod commands;
@@ -18,17 +18,17 @@ use tokio::task::JoinSet;
 
 use crate::node_program;
 
-/// Megabytes of the file.
+/// The environment variable with the file's size in megabytes.
 const SIZE_VARIABLE: &str = "TIDEMARK_TRANSFER_MB";
-/// To suit a gate.
+/// Small enough for CI.
 const SIZE_DEFAULT_MB: usize = 8;
 
 const READERS: usize = 16;
-/// Between two reads of a reader, and two writes: what is asked is whether they wait, not how many there can be.
+/// The pause between each client's requests. The test checks for blocking, not throughput.
 const READ_EVERY: Duration = Duration::from_millis(20);
 /// Rows that readers read.
 const SMALL_ROWS: u64 = 1000;
-/// A write waits until the import before it is through.
+/// The deadline is long, because a write waits for a running import.
 const WRITE_DEADLINE: &str = "120s";
 
 /// A file as the sqlite3 program dumps it.
@@ -53,7 +53,7 @@ fn script(bytes: usize, mut choice: fastrand::Rng) -> String {
     text
 }
 
-/// What a reader or the writer found.
+/// The latencies and failures of a reader or the writer.
 struct Found {
     latencies: Histogram<u64>,
     failures: Vec<String>,
@@ -93,7 +93,7 @@ struct Load {
 }
 
 impl Load {
-    /// Waits until each has done something more.
+    /// Waits until both the readers and the writer have made progress.
     async fn is_at_work(&self) {
         let done = || [&self.reads, &self.writes].map(|count| count.load(Ordering::Relaxed));
         let before = done();
@@ -106,7 +106,7 @@ impl Load {
     }
 }
 
-/// Reads a row at a node, over and over: as a plain client, or in sessions that take what the node has.
+/// Reads a row in a loop: without a session, or in unconstrained sessions.
 async fn read(api: Api, session: bool, mut choice: fastrand::Rng, load: Arc<Load>) -> Found {
     let mut found = Found::none();
     let mut pace = tokio::time::interval(READ_EVERY);
@@ -152,7 +152,7 @@ async fn write(api: Api, load: Arc<Load>) -> Found {
     found
 }
 
-/// Where a database stands at a node.
+/// The position of a database at a node.
 async fn position(node: &Node, database: &str) -> Position {
     let status = node.api().status().await.expect("the node answers");
     let mut databases = status.databases.iter();
@@ -167,7 +167,7 @@ async fn file_goes_in_and_dump_comes_out_while_readers_read_and_a_writer_writes(
     });
     let seed = Seed::of("transfer");
     let text = script(megabytes * 1_000_000, seed.stream(0));
-    // An import is known only to its leader, which a busy machine must not cost its lease.
+    // An import exists only on its leader. Long timeouts keep that leader's lease on a busy machine.
     let long = LongTimeouts::new(node_program(), 30);
     let cell = Cell::start(&long.program()).await;
     let leader = cell.leader().await;
@@ -223,13 +223,13 @@ async fn file_goes_in_and_dump_comes_out_while_readers_read_and_a_writer_writes(
     assert_eq!(writes.failures, Vec::<String>::new());
     assert_eq!(imported["num_queries"], text.lines().count());
 
-    // The same text gives the same bytes.
+    // Importing the same dump twice gives identical databases.
     let tools = [&follower, &replica];
     for (tool, name) in tools.into_iter().zip(["one", "two"]) {
         tool.api.create(name).await;
         tool.import(name, &dump).await;
     }
-    // Every node has both by then, whichever leads.
+    // Wait until every node has both databases.
     cell.verified(wait::SOON * 4).await;
     let one = position(&cell.replicas[0], "one").await;
     let two = position(&cell.replicas[0], "two").await;
@@ -265,11 +265,11 @@ async fn file_goes_in_and_dump_comes_out_while_readers_read_and_a_writer_writes(
     assert_eq!(told["status"], "active", "{told}");
 }
 
-/// Statements that take longer than the test does, the second of them.
+/// A script whose second statement runs for longer than the test.
 const ENDLESS: &str = "CREATE TABLE half (a); INSERT INTO half \
     WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1e12) SELECT max(i) FROM n;";
 
-/// An import is in the memory of the node that leads: its successor knows nothing of it, and has nothing of it.
+/// A running import exists only in the leader's memory. The next leader has neither the job nor its data.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_whose_leader_dies_leaves_nothing_and_may_be_done_again() {
     let mut cell = Cell::start(node_program()).await;

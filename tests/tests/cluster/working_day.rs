@@ -207,7 +207,7 @@ async fn delete_and_undelete(user: &User) {
         json!(["shop", "shop"])
     );
 
-    // The one that was deleted last comes first. It was never written to.
+    // `undelete` picks the most recently deleted database of the name, which was never written to.
     user.runs("tidemark db undelete shop --as empty").await;
     let empty = user.json("tidemark db info empty").await;
     assert_eq!(user.json("tidemark db info --database empty").await, empty);

@@ -1,4 +1,4 @@
-//! The scrub: bytes that change under a running node, while nobody writes.
+//! The scrub (background checksum scan) finds bit rot on a running node, without any writes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,7 +27,7 @@ async fn reaches(node: &Node, name: &str, at_least: f64) {
     .await;
 }
 
-/// A place that the state's content depends on: of a page in the WAL if there is one, else of the file.
+/// Picks a file and an offset of live data to corrupt: in the WAL if it has a frame, otherwise in the main file.
 fn a_place(random: &mut fastrand::Rng, main: &Path) -> (std::path::PathBuf, u64) {
     let wal = main.with_file_name("main.db-wal");
     let length = |path: &Path| std::fs::metadata(path).map_or(0, |file| file.len());
@@ -62,7 +62,7 @@ async fn check(test: &str, rows: u32, idle: &str, sleeps: bool) {
     let api = cluster.primary.api();
     let uuid = api.create("shop").await;
     if !sleeps {
-        // A copy that has no file yet is sound, too. Each round looks at the catalogue and at it.
+        // A copy without a file yet must pass the scrub too. Each round checks the catalogue and this copy.
         cluster.settled(wait::SOON).await;
         let audits = metric(&cluster.replicas[0], "tidemark_replica_audits_total").await;
         reaches(

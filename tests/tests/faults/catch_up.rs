@@ -1,4 +1,4 @@
-//! A replica that was away, or whose disk lied, comes back to the primary's state by itself.
+//! A replica that was down, or whose files are corrupt, catches up with the primary automatically.
 
 use std::time::{Duration, Instant};
 
@@ -110,7 +110,7 @@ async fn flipped_byte_is_noticed_before_it_is_served_and_repaired() {
         eprintln!("round {round}: flipping a bit of byte {offset} of {bytes}");
         flip_bit(&file, offset);
 
-        // Cut off, it cannot be repaired yet: it must say so instead of answering.
+        // While partitioned, the replica cannot repair its copy, so it must return an error instead of rows.
         cluster.links[0].cut_both();
         cluster.replicas[0].start();
         let weur = cluster.replicas[0].api();
@@ -142,7 +142,7 @@ async fn flipped_byte_is_noticed_before_it_is_served_and_repaired() {
     assert!(ours == theirs, "the files differ after the repair");
 }
 
-/// The rows as the replica itself, and not the primary for it, serves them.
+/// Waits until the replica serves the query locally, and returns the rows.
 async fn until_served_there(replica: &Api, sql: &str) -> Vec<serde_json::Value> {
     wait::soon("the replica serves by itself", async || {
         let query = replica

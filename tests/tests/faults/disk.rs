@@ -1,8 +1,7 @@
-//! Disks that fail, under real processes and clients at work.
+//! Disk failures in real processes under client load.
 //!
-//! A node whose log or database cannot be written or synced ends at once, by itself and saying why; the
-//! others go on; nothing that was acknowledged is lost; and with a good disk it comes back and catches up.
-//! `full_disk` has the voters that see the end of their space coming.
+//! A node that cannot write or sync its log or a database logs why and exits at once. The others continue, no acknowledged write is
+//! lost, and with a good disk the node catches up. `full_disk` tests voters that detect low space in advance.
 
 use std::time::Duration;
 
@@ -12,13 +11,13 @@ use tidemark_tests::{
 
 use crate::node_program;
 
-/// Time for what depends on much work.
+/// The timeout for slow steps.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// More log than a test writes until a checkpoint.
+/// A checkpoint threshold that no test reaches.
 const NEVER: &str = "1GiB";
-/// As little as a node accepts.
+/// The smallest checkpoint threshold that a node accepts.
 const OFTEN: &str = "1MiB";
-/// How the log, or a database, says that the disk is full.
+/// The disk-full error messages of the Raft log and of SQLite.
 const NO_ROOM: &[&str] = &["No space left on device", "SQLITE_FULL"];
 
 /// Enough to keep a log busy, on two cores that do everything else too.
@@ -30,8 +29,7 @@ const LOAD: Load = Load {
     rest: Duration::from_millis(10),
 };
 
-/// A disk that has failed once may have lost what it was given: a voter must never again count what it wrote
-/// since the last good fsync.
+/// After a failed fsync, written data may be lost. A voter must not treat anything since the last good fsync as durable.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_whose_fsync_fails_ends_and_the_cell_goes_on() {
     if !FailingCalls::available() {
@@ -68,8 +66,7 @@ async fn a_voter_whose_fsync_fails_ends_and_the_cell_goes_on() {
     cell.stop().await;
 }
 
-/// Whichever of a lone node's calls fails, and with whatever error: it ends rather than go on with what it
-/// can no longer trust, and finds every acknowledged write again.
+/// Whichever system call fails, and with whatever error, a single voter exits, and recovers every acknowledged write.
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
     if !FailingCalls::available() {
@@ -81,7 +78,7 @@ async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
         replicas: 0,
         relays: false,
     };
-    // Each of the kinds of call comes within a second or two.
+    // Frequent checkpoints make each kind of system call occur within a second or two.
     let faults = FailingCalls::new(node_program(), OFTEN);
     let mut cell = Cell::of(&faults.program(), layout).await;
     let mut work = Workload::start(&cell, seed, LOAD).await;
@@ -107,7 +104,7 @@ async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
     cell.stop().await;
 }
 
-/// The disk shows free space all the while.
+/// The file system still reports free space while the quota is exhausted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_whose_quota_is_used_up_waits_until_it_is_raised() {
     if !FailingCalls::available() {
@@ -131,7 +128,7 @@ async fn a_voter_whose_quota_is_used_up_waits_until_it_is_raised() {
     cell.stop().await;
 }
 
-/// An operator finds out from the log of the replica what it lacks, and need do no more than give it that.
+/// The replica logs that its disk is full, and the operator only has to free space.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {
     if !SmallDiskCell::available() {
@@ -176,7 +173,7 @@ async fn a_replica_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {
     .await;
 }
 
-/// Waits until the node has ended by itself, in failure, with one of these among its last words.
+/// Waits until the node exits with code 1, and checks that the end of its log contains one of `why`.
 async fn ended(node: &mut Node, why: &[&str]) {
     let name = node.name().to_owned();
     let status = wait::until(&format!("{name} ends"), PATIENCE, async || node.ended()).await;
@@ -188,6 +185,6 @@ async fn ended(node: &mut Node, why: &[&str]) {
         why.iter().any(|why| last.contains(why)),
         "{name} says none of {why:?}:\n{last}"
     );
-    // Takes note of the end.
+    // Mark the exited node as stopped in the harness.
     node.kill();
 }

@@ -1,6 +1,5 @@
-//! The moments after a leader's death: whoever asks another node then waits for the successor and is answered,
-//! without trying again; and replicas find the successor by themselves. A leader that is restarted on purpose costs
-//! no request, and one that hangs no more time than one that is killed.
+//! Failover: requests at other nodes wait for the new leader and succeed without a retry, and replicas find it automatically. A
+//! graceful restart of the leader fails no request, and a hung leader costs no more time than a killed one.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,21 +11,21 @@ use tokio::task::JoinSet;
 use crate::node_program;
 
 const ROUNDS: usize = 2;
-/// What each request allows itself.
+/// The deadline of each request.
 const DEADLINE: &str = "10s";
 
 /// Clients at each node.
 const CLIENTS: u64 = 24;
-/// One way between the replica and the voters: when it hears of a handover, the one that led may be gone.
+/// The one-way delay between replica and voters. The old leader may exit before the replica is notified of the handover.
 const AWAY: Duration = Duration::from_millis(40);
-/// Time for anything that must come about under load on a busy machine.
+/// The timeout for each wait, under load on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Writes that show that a node is at work.
+/// The number of writes through a node that counts as progress.
 const PROGRESS: u64 = 50;
 /// Values that one round may write.
 const ROUND: u64 = 1_000_000;
 
-/// Asks once, and gives the bookmark of the answer.
+/// Sends a query without retries, and returns the response's bookmark.
 async fn answered(name: String, api: Api, sql: String) -> String {
     let begun = Instant::now();
     let query = api.query("moments", &sql);
@@ -81,12 +80,12 @@ async fn requests_at_other_nodes_wait_for_the_successor_and_replicas_follow_it()
     cell.stop().await;
 }
 
-/// What becomes of a leader.
+/// The fault that is applied to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Fate {
     Killed,
     Hangs,
-    /// On purpose: SIGTERM.
+    /// A graceful restart, by SIGTERM.
     Restarted,
 }
 
@@ -103,8 +102,8 @@ async fn far_apart() -> Cell {
     cell
 }
 
-/// Has this happen to the leader while clients are at work at the replica and at a follower, and ends it. Returns the
-/// place of the follower, and what became of the requests.
+/// Applies a fault to the leader while clients write at the replica and a follower, then ends the fault. Returns the follower's index
+/// and the requests' outcomes.
 async fn befalls(fate: Fate, cell: &mut Cell, round: usize) -> (usize, Vec<Attempt>) {
     let leader = cell.leader().await;
     let follower = (leader + 1) % cell.voters.len();
@@ -129,8 +128,8 @@ async fn befalls(fate: Fate, cell: &mut Cell, round: usize) -> (usize, Vec<Attem
     (follower, attempts)
 }
 
-/// At stake: `docs/run/upgrade.md` promises that an upgrade fails no request. Those on their way through other nodes
-/// when the leader stops are tried once, by clients that know nothing of it.
+/// `docs/run/upgrade.md` promises that an upgrade fails no request. That includes requests in flight through other nodes, from
+/// clients that do not retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_of_the_leader_fails_no_request_at_other_nodes() {
     let mut cell = far_apart().await;
@@ -146,10 +145,10 @@ async fn restart_of_the_leader_fails_no_request_at_other_nodes() {
     cell.stop().await;
 }
 
-/// At stake: a leader that hangs takes connections and says nothing, whichever of its addresses a replica tries, and its
-/// clients' writes fail. The simulation bounds how long they wait.
+/// A hung leader accepts connections on all its addresses but never responds. That must not fail the writes of a replica's clients.
+/// The simulation bounds how long they wait.
 ///
-/// `TIDEMARK_ROUNDS=51` gives enough rounds for figures.
+/// `TIDEMARK_ROUNDS=51` gives enough rounds for statistics.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_of_other_nodes_write_again_whatever_becomes_of_the_leader() {
     let mut cell = far_apart().await;
@@ -169,7 +168,7 @@ async fn clients_of_other_nodes_write_again_whatever_becomes_of_the_leader() {
             let failed: Vec<_> = there.filter(|attempt| attempt.failure.is_some()).collect();
             let count = failed.len();
             eprintln!("round {round}, {fate:?}, {role}: {silence:?}, {count} failed");
-            // A follower that is elected cannot ask itself for what the leader may have done.
+            // Writes at a follower may fail: once elected, it cannot forward to itself a write with an unknown outcome.
             assert!(failed.is_empty() || role == "follower", "{failed:#?}");
             silences.entry((fate, role)).or_default().push(silence);
         }

@@ -1,4 +1,4 @@
-//! A full disk ends no voter and loses nothing. Writes that need room are refused, and all else goes on.
+//! A full disk crashes no voter and loses no data. Writes that need space are rejected, and everything else continues.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -234,10 +234,10 @@ async fn a_voter_without_a_reserve_waits_for_room_and_still_reads_and_stops() {
     let mut acknowledged = 1;
     for round in 1..=2 {
         let voter = &cell.voters[0];
-        // Each write that waits logs that once, but one of the last round may still be waiting. So this counts what it finds.
+        // Each blocked write logs this line once, and one from the last round may still be blocked, so count from here.
         let waiting = || voter.log().matches("uses its reserve left=0").count();
         let before = waiting();
-        // The voter believes that it has the reserve until it needs it.
+        // The voter does not notice that its reserve file is empty until it needs the space.
         std::fs::File::create(voter.data().join("reserve")).expect("empty the reserve");
         SmallDiskCell::fill(voter);
         let waits = async || (waiting() > before).then_some(());
@@ -277,7 +277,7 @@ async fn a_voter_without_a_reserve_waits_for_room_and_still_reads_and_stops() {
     cell.stop().await;
 }
 
-/// At stake: half-written tables of requests take the last room, and wait for each other for ever.
+/// Half-written request table files must not take the last free space and then deadlock.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_that_does_not_fit_gives_its_room_back() {
     if !SmallDiskCell::available() {
@@ -320,7 +320,7 @@ async fn a_move_into_a_full_cell_is_refused_and_one_out_of_it_goes_on() {
             .await;
     }
     assert_eq!(grow(&api, 8).await, 8);
-    // That is enough to fetch the pages, but not to keep them.
+    // Leave enough free space to fetch the pages, but not to keep them.
     SmallDiskCell::leave(&cells.voters[1][0], 20);
 
     let begun = Cells::begin_move(&api, "noisy", 1).await;
@@ -340,7 +340,7 @@ async fn a_move_into_a_full_cell_is_refused_and_one_out_of_it_goes_on() {
     assert_eq!(count(&api, "leaving").await, 1);
 }
 
-/// The leader's last reports say that the followers have plenty.
+/// The leader's latest reports from the followers still show plenty of free space.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_write_that_only_the_leader_has_room_for_holds_up_no_other() {
     if !SmallDiskCell::available() {
@@ -361,7 +361,7 @@ async fn a_large_write_that_only_the_leader_has_room_for_holds_up_no_other() {
     cell.stop().await;
 }
 
-/// At stake: the followers refuse entries that they have already, so the new leader never commits and the cell answers nothing.
+/// Followers must accept entries that they already have, or the new leader never commits and the cell stops serving.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_serves_though_the_last_large_write_would_not_fit_again() {
     if !SmallDiskCell::available() {
@@ -384,7 +384,7 @@ async fn a_new_leader_serves_though_the_last_large_write_would_not_fit_again() {
     cell.stop().await;
 }
 
-/// At stake: the leader fills the only follower that can commit, because the other one has room for small writes.
+/// The leader must not fill the disk of the only follower that can commit, because a lagging one has free space.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_room_of_a_follower_that_has_fallen_behind_does_not_count() {
     if !SmallDiskCell::available() {

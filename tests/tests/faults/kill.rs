@@ -18,7 +18,7 @@ const KILLS_EACH: usize = 20;
 const SESSIONS: u64 = 8;
 /// Most writes that are acknowledged between two kills, at least one: each kill hits a cluster at work.
 const PROGRESS_MAX: u64 = 150;
-/// One way to the farther replica: its sessions are often ahead of it.
+/// The one-way delay to the farther replica, so that bookmarks are often ahead of its copy.
 const FAR: Duration = Duration::from_millis(10);
 /// How long one operation may fail before the test does: several restarts.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -120,7 +120,7 @@ impl Chain {
     async fn run(mut self) -> (u64, u64) {
         let session = i64::try_from(self.number).expect("a handful of sessions");
         let mut bookmark = None;
-        // All rows of all sessions that this one has seen: never fewer again.
+        // The total row count that this session has seen. It must never decrease.
         let mut seen = 0_i64;
         let mut last = 0_i64;
         while !self.stop.load(Ordering::Relaxed) {
@@ -185,7 +185,7 @@ impl Chain {
         }
     }
 
-    /// The session, at some node.
+    /// Continues the session at a random node.
     fn go_on(&mut self, bookmark: Option<String>) -> Session {
         let client = self
             .random
@@ -195,7 +195,7 @@ impl Chain {
         client.database("chains").session(start)
     }
 
-    /// Panics unless a node was down, behind, or lost contact, and patience is left for another try.
+    /// Panics unless the error is retryable and the retry timeout has not passed.
     fn forgive(&self, started: Instant, error: &Error) {
         let tried = started.elapsed();
         let retryable = error.kind().is_some_and(|kind| kind.retryable());

@@ -1,5 +1,4 @@
-//! Transactions of a hundred megabytes and more: they take their time and nothing else. At stake: the leader's
-//! lease, the writes of other databases, and reads of all of them.
+//! Transactions of a hundred megabytes and more must not cost the leader its lease, or fail reads or other databases' writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,15 +11,15 @@ use tokio::task::JoinHandle;
 
 use crate::node_program;
 
-/// Rows of a mebibyte each that a request writes, and that a file of SQL does: more than any request may.
+/// The number of 1 MiB rows written by a request, and by an import. The import exceeds the limit of a request.
 const ROWS: [i64; 2] = [90, 280];
-/// The same on a slow disk, unless rounds are asked for: to suit a gate.
+/// Smaller row counts for the slow disk in CI, unless `TIDEMARK_ROUNDS` is set.
 const FEWER_ROWS: [i64; 2] = [40, 40];
 /// Bytes a second that all nodes together write to a slow disk.
 const SLOW: u64 = 50_000_000;
 /// What a leader logs of a heartbeat that is not answered before the next one is due.
 const LATE: &str = "failed to send a heartbeat";
-/// Time for all nodes to have the same in the end.
+/// The timeout for all nodes to converge.
 const SETTLED: Duration = Duration::from_secs(90);
 
 /// How long requests took, one after the other.
@@ -31,8 +30,7 @@ struct Times {
     above_100_ms: usize,
 }
 
-/// Asks the same again and again, pausing a little, and fails if that ever fails, or if a number comes back that is none of
-/// `states`.
+/// Repeats a query with short pauses. Panics if it fails, or returns a number that is not in `states`.
 fn repeat(query: Query, states: &[i64], stop: &Arc<AtomicBool>) -> JoinHandle<Times> {
     let (states, stop) = (states.to_owned(), Arc::clone(stop));
     tokio::spawn(async move {
@@ -66,7 +64,7 @@ async fn transactions_of_hundreds_of_megabytes_cost_no_lease_and_fail_nobody() {
     large_ones_fail_nobody(node_program(), ROWS).await;
 }
 
-/// What waits for a sync of the log waits for all that others have handed to the disk before.
+/// On a slow disk, an fsync of the log also waits for all earlier writes to that disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_transactions_on_a_slow_disk_cost_no_lease_and_fail_nobody() {
     let slow = match Confined::new(node_program(), Bound::Writes(SLOW)) {
@@ -114,7 +112,7 @@ async fn large_ones_fail_nobody(program: &str, rows: [i64; 2]) {
     }
 
     let stop = Arc::new(AtomicBool::new(false));
-    // Each is there whole or not at all.
+    // The allowed row counts: each transaction is visible entirely or not at all.
     let states = [0, rows[0], rows[0] + rows[1]];
     let count = |api: &Api| api.query("big", "SELECT count(*) AS n FROM t");
     let here = |api: &Api| {

@@ -1,4 +1,4 @@
-//! The copy of the history in a real S3 server: SeaweedFS, whose program `weed` must be on the path.
+//! Backups to a real S3 server: SeaweedFS, whose program `weed` must be on the path.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;

@@ -5,13 +5,13 @@ use tokio::task::JoinSet;
 
 use crate::node_program;
 
-/// More than there are readers.
+/// More clients than the node has reader connections.
 const CLIENTS: usize = 12;
-/// Reads that nobody ends would take the readers for this long. Longer than anything here waits.
+/// The deadline of the endless reads. It is longer than any wait in these tests.
 const ENDLESS_DEADLINE: &str = "120s";
 const IN_FLIGHT: &str = "tidemark_http_requests_in_flight";
 
-/// Counts up to this, or for ever.
+/// A query that counts up to `last`, or forever.
 fn counting(last: Option<u64>) -> String {
     let end = last.map_or(String::new(), |last| format!(" WHERE i < {last}"));
     format!(
@@ -19,11 +19,11 @@ fn counting(last: Option<u64>) -> String {
     )
 }
 
-/// A way for a read to get to the readers that run it.
+/// A route for a read: the node that receives it, and its session.
 struct Way {
     name: &'static str,
     asked: Api,
-    /// What it says of its session, if it has one.
+    /// The value of the bookmark header, if any.
     session: Option<&'static str>,
 }
 
@@ -37,7 +37,7 @@ impl Way {
         }
     }
 
-    /// A read that is too long to be let in beside those that run as long as they like.
+    /// Sends a read that is long enough to have to queue behind the endless reads.
     async fn long(&self, deadline: &str) -> Reply {
         let read = self.read(&counting(Some(3_000_000)), deadline);
         read.send().await.expect("the node lives")
@@ -77,21 +77,21 @@ async fn endless_reads_leave_room_for_short_ones_and_end_with_their_clients() {
 
         for (sql, expected) in [
             ("SELECT a AS n FROM t".to_owned(), 7),
-            // Too long for the thread that received it.
+            // Too long to finish inline on the receiving thread.
             (counting(Some(10_000)), 10_000),
         ] {
             let answer = way.read(&sql, "30s").ok().await;
             assert_eq!(answer.rows()[0]["n"], expected, "{}", way.name);
         }
 
-        // Hangs up on all. On a busy machine the read gets a small share of a core. Endless reads would still outlast its deadline.
+        // Disconnect all clients. The deadline below allows for a busy machine, but is shorter than that of the endless reads.
         drop(clients);
         let answer = way.long("80s").await;
         assert_eq!(answer.status, 200, "{}: {}", way.name, answer.text);
     }
 }
 
-/// SQLite says nothing of its progress inside of a function, and looks at no deadline.
+/// SQLite does not call the progress callback inside a function, so no deadline is checked there.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_calls_of_functions_hold_up_nobody_else() {
     let cluster = Cluster::start(node_program(), &[]).await;
@@ -105,7 +105,7 @@ async fn long_calls_of_functions_hold_up_nobody_else() {
     let short = format!("SELECT {} AS n", search(20_000));
     assert_eq!(api.query("shared", &short).ok().await.rows()[0]["n"], 0);
 
-    // These are a few hundred steps, and they take many minutes. Whoever waits for them waits until the test gives up.
+    // These calls are a few hundred VM steps, but take many minutes. A request that they block makes the test time out.
     let searches = Vec::from_iter((0..40).map(|more| search(1_900_000 + more)));
     let searches = format!("SELECT {}", searches.join(" + "));
     let in_flight = async || {
@@ -152,7 +152,7 @@ async fn statements_end_when_the_node_says_unless_their_client_says_otherwise() 
     query.header("tidemark-deadline", "60s").ok().await;
 }
 
-/// To repeat a read does no harm, so its client need not hear that its outcome is unknown.
+/// A read is safe to retry, so its client need not get an unknown-outcome error.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_whose_leader_dies_are_answered_by_the_successor() {
     let mut cell = Cell::start(node_program()).await;
@@ -166,7 +166,7 @@ async fn reads_whose_leader_dies_are_answered_by_the_successor() {
     };
     let at_rest = in_flight().await;
 
-    // One of them succeeds it, and has nobody to ask but itself.
+    // One of the followers becomes the leader, and must then run its forwarded read itself.
     let mut asked = JoinSet::new();
     for (at, follower) in cell.voters.iter().enumerate() {
         if at != leader {

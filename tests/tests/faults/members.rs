@@ -1,7 +1,6 @@
-//! Who is in a cell: beginning, joining, leaving, handing over, and a disk that was lost.
+//! Cell membership: bootstrap, joining, leaving, leadership transfer, and a lost disk.
 //!
-//! What is at stake: a voter that forgot what it promised must not vote again; a change of the voters, or a
-//! graceful stop, must neither lose an acknowledged write nor fail one.
+//! A voter that lost its Raft state must not vote again. A membership change or a graceful stop must not lose or fail a write.
 #![allow(clippy::unwrap_used)]
 
 use std::process::Output;
@@ -18,7 +17,7 @@ use crate::node_program;
 
 const WRITERS: usize = 4;
 
-/// Clients that write as long as they are let, with default settings: none of their requests may fail.
+/// Clients that write until they are stopped, with default settings: none of their requests may fail.
 struct Writers {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<Mutex<Vec<Instant>>>,
@@ -82,7 +81,7 @@ impl Writers {
             .unwrap_or_default()
     }
 
-    /// Stops them, and checks at `client` that every acknowledged row is there, once.
+    /// Stops the writers, and checks at `client` that every acknowledged row is there, once.
     async fn stop(self, client: &Client) {
         self.stop.store(true, Ordering::Relaxed);
         let mut expected = Vec::new();
@@ -111,7 +110,7 @@ async fn three_at_work() -> (ChangingCell, Client, Writers) {
     (cell, client, writers)
 }
 
-/// What a command printed, either way.
+/// A command's standard output and standard error.
 fn text(output: &Output) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     text(&output.stdout) + &text(&output.stderr)
@@ -148,7 +147,7 @@ async fn different_lists_of_voters_are_refused_by_name() {
     cell.set_flags(2, &["--voter", &other]);
     cell.node(1).start();
     cell.node(2).start();
-    // Whichever asks first; the other may find nobody to ask any more.
+    // The voter that contacts the other first exits. The other may then find no peer, and keep running.
     let ended = wait::soon("one of them ends", async || {
         [1, 2]
             .into_iter()
@@ -168,7 +167,7 @@ async fn one_voter_grows_to_three_under_writes_and_survives_its_loss() {
     let alone = cell.client(&[1]);
     let writers = Writers::start(&alone).await;
     writers.progress(50).await;
-    // Both at once: one change at a time, the other waits its turn.
+    // Both join at once. Membership changes run one at a time, so one of them waits.
     cell.join(2, 1, None);
     cell.join(3, 1, None);
     cell.has_voters(&[1, 2, 3]).await;
@@ -176,7 +175,7 @@ async fn one_voter_grows_to_three_under_writes_and_survives_its_loss() {
     writers.stop(&alone).await;
     cell.verified(&[1, 2, 3]).await;
 
-    // What it was told at first counts no more: it votes already.
+    // After a restart, voter 2 ignores `--join`, because it is already a member.
     cell.node(2).kill_and_restart().await;
     cell.node(1).kill();
     let left = cell.client(&[2, 3]);
@@ -190,7 +189,7 @@ async fn one_voter_grows_to_three_under_writes_and_survives_its_loss() {
     assert!(text(&status).contains("leader"), "{}", text(&status));
 }
 
-/// Its state comes by pages: the log that led there is gone.
+/// The new voter installs a snapshot of pages, because the log has been truncated.
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_voter_joins_under_writes_though_the_log_no_longer_reaches_back() {
     let mut cell = ChangingCell::new(node_program());
@@ -249,7 +248,7 @@ async fn saved_connection_outlasts_all_of_its_voters() {
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_member_ends_and_its_id_is_spent() {
     let (mut cell, client, writers) = three_at_work().await;
-    // The leader: it hands over first.
+    // Remove the leader, which transfers its leadership first.
     let leader = cell.leader().await;
     let id = leader.to_string();
     assert_done(&cell.command(&["remove", &id], &[1, 2, 3]).await);
@@ -259,7 +258,7 @@ async fn removed_member_ends_and_its_id_is_spent() {
     assert!(log.contains("keep it until"), "{log}");
     let rest: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     cell.has_voters(&rest).await;
-    // Asked twice, it is done already.
+    // Repeating the removal succeeds and does nothing.
     assert_done(&cell.command(&["remove", &id], &rest).await);
     writers.progress(20).await;
     writers.stop(&client).await;
@@ -294,7 +293,7 @@ async fn removal_that_leaves_no_majority_alive_is_refused() {
     let leader = cell.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     cell.node(others[0]).kill();
-    // Until its silence counts.
+    // Wait until the leader considers the killed voter dead.
     let id = others[1].to_string();
     wait::soon("the dead voter is counted as dead", async || {
         let cell = cell.look(leader).await?;
@@ -306,7 +305,7 @@ async fn removal_that_leaves_no_majority_alive_is_refused() {
     assert!(!refused.status.success());
     let text = text(&refused);
     assert!(text.contains("only 1 of 2 voters are alive"), "{text}");
-    // The dead one may go: those who stay are alive.
+    // The dead voter may be removed, because the remaining ones are alive.
     let dead = others[0].to_string();
     assert_done(&cell.command(&["remove", &dead], &[leader]).await);
     let mut voters = [leader, others[1]];
@@ -317,7 +316,7 @@ async fn removal_that_leaves_no_majority_alive_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_fails_no_request() {
     let (mut cell, client, writers) = three_at_work().await;
-    // The leader each time, then everybody.
+    // Restart the current leader three times, then every voter.
     let mut pauses = Vec::new();
     for _ in 0..3 {
         let leader = cell.leader().await;
@@ -346,7 +345,7 @@ async fn leadership_is_handed_to_the_voter_that_was_named() {
     let leader = cell.leader().await;
     let next = if leader == 3 { 1 } else { leader + 1 };
     let id = next.to_string();
-    // Asked at a follower: it says who leads.
+    // Send the command to a follower, which returns the leader's address.
     let done = cell.command(&["transfer", &id], &[next]).await;
     assert_done(&done);
     assert!(
@@ -386,7 +385,7 @@ async fn joining_node_goes_on_after_a_restart_and_begins_no_cell_of_its_own() {
     })
     .await;
     cell.node(2).kill();
-    // Somebody forgets what it was made for.
+    // Restart the node without its `--join` flag.
     cell.set_flags(2, &[]);
     cell.node(2).start();
     let (ended, log) = cell.end(2).await;

@@ -1,5 +1,5 @@
-//! A node with 512 MiB, the least that the manual names, lives through the greatest requests that its limits allow. Each is
-//! answered, with success or with what was too much, and the next one is served.
+//! A node with 512 MiB, the documented minimum, survives the largest requests that its limits allow. Each succeeds or gets an error
+//! that names the limit, and the next one is served.
 
 use futures_util::future::join_all;
 use futures_util::{SinkExt, StreamExt, stream};
@@ -11,27 +11,27 @@ use tokio_tungstenite::tungstenite::Message;
 
 use crate::node_program;
 
-/// Memory of the node, with the pages of files that the kernel cannot do without.
+/// The node's memory limit, including file pages that the kernel cannot evict.
 const MEMORY: u64 = 512 << 20;
-/// Longest body of a request, by default 32 MiB, with some room for what is around the text.
+/// The default body limit of 32 MiB, less some room for the JSON around the SQL.
 const BODY_BYTES: usize = (32 << 20) - 1000;
 /// Bytes of a file of SQL: more than the 256 MiB that a request may change.
 const FILE_BYTES: usize = 290_000_000;
-/// Requests that come at once: more than fit.
+/// The number of concurrent requests: more than fit in memory.
 const AT_ONCE: usize = 12;
-/// What large writes may take on a slow disk.
+/// The deadline of large writes, which allows for a slow disk.
 const DEADLINE: &str = "120s";
 
 /// A node that has a database `app` with a table `t`.
 struct Small {
     cell: Cell,
-    // After the cell: its processes are in there.
+    // Dropped after the cell, whose processes run in this cgroup.
     _confined: Confined,
     _long: LongTimeouts,
 }
 
 impl Small {
-    /// `None`, with a word, where the kernel allows no such bounds.
+    /// Starts the node. Reports a skip and returns `None` if the kernel cannot limit its memory.
     async fn start() -> Option<Self> {
         let long = LongTimeouts::of_live_queries(node_program(), 30);
         let confined = match Confined::new(&long.program(), Bound::Memory(MEMORY)) {
@@ -72,7 +72,7 @@ impl Small {
         self.query("SELECT count(*) AS n FROM t").await.rows()[0]["n"].clone()
     }
 
-    /// All of these at once. Each must be answered by a node that lives: with success, or with one of `refusals`.
+    /// Sends `body` many times concurrently. Each request must succeed or get one of `refusals`. Returns the number of successes.
     async fn crowd(&self, body: Value, refusals: &[u16]) -> usize {
         let mut asked = JoinSet::new();
         for _ in 0..AT_ONCE {
@@ -92,7 +92,7 @@ impl Small {
         served
     }
 
-    /// The process is the one that was started, and serves.
+    /// Checks that the node has not exited and still serves, then stops it.
     async fn lives(mut self) {
         assert_eq!(self.cell.voters[0].ended(), None);
         self.query("INSERT INTO t VALUES ('next')").await;
@@ -212,7 +212,7 @@ async fn batches_of_small_parameters_at_once() {
     small.lives().await;
 }
 
-/// The sockets stay open, so that what each keeps of its message adds up too.
+/// The sockets stay open, so that the buffers that they retain also add up.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_messages_of_many_web_sockets() {
     let Some(small) = Small::start().await else {
@@ -340,7 +340,7 @@ async fn live_queries_of_one_database_leave_room_for_those_of_another() {
     small.lives().await;
 }
 
-/// All of them fit into the file handles, and are used faster than they become idle.
+/// The databases all fit within the file handle limit, and are opened faster than they become idle.
 #[tokio::test(flavor = "multi_thread")]
 async fn more_databases_than_the_memory_has_connections_for() {
     let Some(small) = Small::start().await else {

@@ -21,10 +21,10 @@ use tokio::time::sleep;
 use self::loads::{NOISY, Noise, QUIET, TABLES};
 use crate::node_program;
 
-/// The clients that each put one load after the other on the cluster.
+/// The number of clients, each of which runs one load after another.
 const CLIENTS: u64 = 6;
 const DISK_MIB: u32 = 640;
-/// The nodes have this much of their disks. They get the rest at the end, so that a follower that was short can catch up.
+/// The free space on each disk during the test. The rest is freed at the end, so that a full follower can catch up.
 const FREE_MIB: u64 = 350;
 /// A node logs this if it has no room for the rest of a dump.
 const REFUSED_DUMP: &str = r#"a dump broke off kind="overloaded""#;

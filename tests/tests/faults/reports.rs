@@ -1,5 +1,5 @@
-//! What people reported of databases like this one, each done as they did it: at a voter of a cell, and at a replica. Their
-//! files go in, and what comes out makes the same database again.
+//! Replays bug reports from users of similar databases, at a voter and at a replica. Their files must import, and an export must
+//! reproduce the database.
 
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cell, Load, Node, Seed, TransferTool, Workload, rounds, sqlite3};
@@ -10,7 +10,7 @@ use crate::scenarios::PATIENCE;
 /// Bytes of a file that takes a while to reach the disk.
 const LARGE_BYTES: usize = 40_000_000;
 
-/// A node, and a name that begins those of its databases.
+/// A node, and the prefix of its databases' names.
 struct Target<'c> {
     node: &'c Node,
     name: &'static str,
@@ -40,7 +40,7 @@ impl Target<'_> {
         values.collect()
     }
 
-    /// The database that its export makes.
+    /// Exports `database` and imports it into a new one, whose name it returns.
     async fn again(&self, database: &str) -> String {
         let dump = self.tool().export(database).await;
         let again = self.create(&format!("{database}-again")).await;
@@ -162,8 +162,7 @@ async fn what_was_reported_is_right_at_a_voter_and_at_a_replica() {
     cell.stop().await;
 }
 
-/// Whoever loaded the wrong file deletes the database and starts over. The files of the database are being written then, at
-/// every node.
+/// A user who imported the wrong file deletes the database, while every node is still writing its files.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_is_deleted_right_after_a_large_import_and_no_node_ends() {
     let mut cell = Cell::start(node_program()).await;

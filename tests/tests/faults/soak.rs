@@ -1,4 +1,4 @@
-//! The soak, shortly: that it goes through its epochs, and that it finds what it is there for.
+//! A short soak test: it completes its epochs, and detects a deliberate bug.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn a_sound_cell_comes_through_its_epochs() {
     assert_eq!(report.files, None, "nothing is left behind");
 }
 
-/// Replicas that do not wait for bookmarks: sessions go back, and a soak that did not see it would prove nothing.
+/// With replicas that do not wait for bookmarks, sessions read older states. The soak test must detect that.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_that_break_a_promise_are_found() {
     let test = "replicas_that_break_a_promise_are_found";

@@ -54,7 +54,7 @@ fn files(data: &Path, kind: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The bytes of a file that count. After a kill the log's last segment has room after its records.
+/// The number of bytes in use in a file. After a kill, the last log segment has unused space after its records.
 fn used_bytes(data: &Path, file: &Path) -> u64 {
     let length = file.metadata().expect("a file").len();
     let name = file.file_name().expect("a name").to_string_lossy();
@@ -89,7 +89,7 @@ fn check_flips(node: &Node, kind: &str, random: &mut fastrand::Rng) {
     assert_sound(node);
 }
 
-/// Takes away what others count on, and puts it back: that must be noticed though all that is left fits.
+/// Temporarily removes data that other files depend on. `verify` must notice, although all remaining checksums match.
 fn check_losses(node: &Node) {
     let data = node.data();
     let aside = data.join("aside");
@@ -140,7 +140,7 @@ async fn any_byte_that_changes_in_any_kind_of_file_is_found() {
     let nobody = tempfile::tempdir().expect("a directory");
     assert_eq!(verify(nobody.path(), &[]).status.code(), Some(2));
 
-    // The WAL is there after a kill; pages of the main file that it covers are no use to anybody.
+    // After a kill the WAL remains, and the main file's pages that it supersedes no longer matter.
     cluster.primary.kill();
     assert_sound(&cluster.primary);
     for kind in [
@@ -154,14 +154,14 @@ async fn any_byte_that_changes_in_any_kind_of_file_is_found() {
         check_flips(&cluster.primary, kind, &mut random);
     }
     check_losses(&cluster.primary);
-    // What a start writes anew needs no other voter.
+    // A file that the next start recreates can be repaired without another voter.
     let synced = cluster.primary.data().join("log.synced");
     flip_bit(&synced, 9);
     let output = verify(&cluster.primary.data(), &["--repair"]);
     assert!(output.status.success(), "{}", text(&output));
     assert!(!synced.exists());
     assert_sound(&cluster.primary);
-    // A replica that is told to stop moves everything into the file.
+    // A replica that stops gracefully checkpoints everything into the main file.
     cluster.replicas[0].stop().await;
     assert_sound(&cluster.replicas[0]);
     for kind in ["main.db", "positions"] {
@@ -228,7 +228,7 @@ async fn what_is_repaired_is_fetched_and_agrees_and_nothing_is_invented() {
             node.name(),
             text(&output)
         );
-        // Out of use, and not thrown away.
+        // The corrupt files are set aside, not deleted.
         let mut left = files(&node.data(), "main.db");
         left.retain(|path| !path.to_string_lossy().contains(".set-aside"));
         assert_eq!(left, [] as [PathBuf; 0], "{}", node.name());
@@ -248,7 +248,7 @@ async fn what_is_repaired_is_fetched_and_agrees_and_nothing_is_invented() {
     let aside = files(&cell.voters[follower].data(), "main.db.damaged");
     assert_eq!(aside, [] as [PathBuf; 0], "the copy is back");
 
-    // Nobody is there to have it.
+    // With all nodes down, no peer can supply an intact copy.
     cell.nodes_mut().for_each(Node::kill);
     let lone = &cell.voters[follower];
     let positions = files(&lone.data(), "positions");
@@ -265,7 +265,7 @@ async fn what_is_repaired_is_fetched_and_agrees_and_nothing_is_invented() {
         !files(&lone.data(), "main.db").is_empty(),
         "nothing was thrown away"
     );
-    // A log is nothing that anybody else could have.
+    // A corrupt Raft log cannot be repaired from another node.
     flip_bit(&positions[0], length - 1);
     let log = files(&lone.data(), "log");
     flip_bit(&log[0], 30);

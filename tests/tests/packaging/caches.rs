@@ -106,7 +106,7 @@ struct Cache {
     api: Api,
     base: String,
     roots: PathBuf,
-    /// Its answers stay fresh throughout the test.
+    /// A query token whose cached responses stay fresh throughout the test.
     token: String,
 }
 
@@ -116,7 +116,7 @@ impl Cache {
         all_get(self.send_at_once(&path).await, "hello").await;
         assert_eq!(self.answered(200).await, 1);
 
-        // The copy suits a page, though it was not a page that fetched it.
+        // The cached response has CORS headers, although the request that filled the cache had no `Origin`.
         let page = self.get(&path, &[("origin", "https://app.example")]).await;
         assert_eq!(page.header("access-control-allow-origin"), Some("*"));
         let etag = page.header("etag").expect("an ETag");
@@ -198,7 +198,7 @@ impl Cache {
             .write("INSERT INTO messages VALUES ('news', 'headline')")
             .await;
         all_get(polls, "headline").await;
-        // nginx begins a new group every 10 s.
+        // nginx starts a new group of coalesced requests every 10 s.
         let passed = self.answered(200).await - before;
         assert!(matches!(passed, 1 | 2), "{passed}");
     }
@@ -222,7 +222,7 @@ impl Cache {
         .await;
     }
 
-    /// Otherwise a browser would keep it for its whole lifetime once more, beyond the expiry of its token.
+    /// Without its age, a browser would cache a response for its whole lifetime again, beyond the token's expiry.
     async fn kept_answer_shows_its_age(&self) {
         let path = self.room("attic", &[]);
         let date = async |path: &str| self.get(path, &[]).await.header("date").map(str::to_owned);

@@ -1,4 +1,4 @@
-//! The tutorial and the page to production run from top to bottom as they are printed, but on free ports.
+//! Runs the commands of the tutorial and the production guide in order, as printed but on free ports.
 
 use std::fs::File;
 use std::process::Command;

@@ -20,7 +20,7 @@ async fn each_package_installs_a_program_that_runs_a_cluster() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/package");
     let mut make = Command::new(script);
     make.args([node_program().as_ref(), place]);
-    // Nobody downloads this one, and it is several times as large as a release.
+    // Compress quickly: this package is never downloaded, and is several times as large as a release.
     make.env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
     make.env("TIDEMARK_GLIBC", "host");
     let Some(made) = done(&mut make).await else {
@@ -74,7 +74,7 @@ async fn each_package_installs_a_program_that_runs_a_cluster() {
     assert_completions(&home.join("node_modules/tidemark"));
 }
 
-/// A second build of Tidemark would take minutes. This program also uses threads and `hypot`, which newer versions changed.
+/// Uses a small program, as rebuilding Tidemark would take minutes. Both use threads and `hypot`, which newer glibc versions changed.
 #[tokio::test]
 async fn program_is_packed_only_if_it_was_built_for_the_old_glibc() {
     const MANIFEST: &str = r#"package = { name = "small", edition = "2024" }"#;
@@ -168,7 +168,7 @@ fn assert_links_resolve(directory: &Path) {
     }
 }
 
-/// Runs the three regions of a first start, and asks one.
+/// Starts the installed program's three-region dev cluster, and sends a request to one region.
 async fn serves(installed: &Path, place: &Path) {
     let data = tempfile::tempdir_in(place).expect("make a temporary directory");
     let port = free_ports(3);
@@ -186,7 +186,7 @@ async fn serves(installed: &Path, place: &Path) {
     .await;
 }
 
-/// What a program printed, or none where this machine lacks something for it.
+/// Runs a command and returns its output. If it fails, reports a skip and returns `None`.
 async fn done(command: &mut Command) -> Option<String> {
     match program::run(command, WORK_WAIT).await {
         Ok(ran) if ran.success() => Some(ran.out),

@@ -1,7 +1,7 @@
 //! The file that keeps a consumer's cursor. Inside a net change, ` until BOOKMARK` follows it.
 //!
-//! If the consumer follows only some tables, `<name>.tables` has them. If it posts, `<name>.size` has the size
-//! with which the last post was cut. The cursor's own file stays what `--since` takes.
+//! If the consumer follows only some tables, `<name>.tables` has them. If it posts, `<name>.size` has the size limit of the last
+//! post. They are separate so that the cursor file's content stays valid for `--since`.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use tidemark_host::DiskPath;
 use tidemark_protocol::Bookmark;
 use tidemark_protocol::changes::Tables;
 
-/// A longer file was named by mistake.
+/// The size limit of a cursor file. A larger file must have been named by mistake.
 const BYTES_MAX: u64 = 4096;
 
 /// A cursor, and the end of the net change that it is in.
@@ -29,7 +29,7 @@ pub(super) struct CursorFile {
     saved: Option<Saved>,
     /// The tables that the cursor has followed. `None` means all.
     tables: Option<Tables>,
-    /// The tables that it has once the snapshot of the added ones is complete.
+    /// The value that `tables` gets once the snapshot of the added tables is complete.
     expected: Option<Expected>,
     post_size: Option<u64>,
     /// The lock is on `<name>.lock`, because each save replaces the file itself.
@@ -43,7 +43,7 @@ impl CursorFile {
     }
 
     fn lock_and_read(path: &Path) -> anyhow::Result<Self> {
-        // A save must not replace a link by a file.
+        // Resolve a symlink, or a save would replace it by a regular file.
         let path = match path.is_symlink() {
             true => fs::canonicalize(path).context("follow the link")?,
             false => path.to_owned(),
@@ -56,7 +56,7 @@ impl CursorFile {
             locked => locked.context("lock it")?,
         }
         Ok(Self {
-            // The last holder of the lock may have saved meanwhile.
+            // Read again: the previous holder of the lock may have saved meanwhile.
             saved: read(&path)?,
             tables: read_tables(&tables_path(&path))?,
             expected: None,
@@ -148,7 +148,7 @@ fn tables_path(cursor_path: &Path) -> PathBuf {
     cursor_path.with_added_extension("tables")
 }
 
-/// Reads a file that lies beside the cursor's, if it is there.
+/// Parses the `.size` or `.tables` file of a cursor file, if it exists.
 fn read_beside<T: FromStr<Err: Into<anyhow::Error>>>(path: &Path) -> anyhow::Result<Option<T>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -165,7 +165,7 @@ fn read_tables(path: &Path) -> anyhow::Result<Option<Tables>> {
     })
 }
 
-/// Accepts what editors, PowerShell and `jq` add: a byte order mark, UTF-16, white space and quotes.
+/// Reads a cursor file. Accepts what editors, PowerShell and `jq` add: a byte order mark, UTF-16, white space and quotes.
 fn read(path: &Path) -> anyhow::Result<Option<Saved>> {
     const NO_CURSOR: &str =
         "it holds something other than one cursor: correct it, or name another file";

@@ -24,12 +24,12 @@ pub(super) fn print(values: &[impl Serialize]) -> anyhow::Result<()> {
     written.context("write to standard output")
 }
 
-/// Ends the last line of an output file, which a crash may have cut. Otherwise the next message would become part of it.
+/// Adds a newline if a crash left a partial last line in the output file, so that the next message starts its own line.
 pub(super) fn end_cut_line() -> io::Result<()> {
     let mut out = standard_output()?;
     let metadata = out.metadata()?;
     if metadata.is_file() && metadata.len() > 0 {
-        // A shell opens it only for writing.
+        // Reopen standard output to read its last byte: the shell opened it write-only.
         let mut last = [0];
         let read = File::open("/dev/stdout")
             .and_then(|file| file.read_exact_at(&mut last, metadata.len() - 1));
@@ -49,7 +49,7 @@ pub(super) fn sync() -> io::Result<()> {
     Ok(())
 }
 
-/// Waits until the reader of a pipe has gone. Where the system does not report that, the next line finds it.
+/// Waits until the reader closes the output pipe. If the OS does not report that, the next write fails instead.
 pub(super) async fn closed() -> io::Error {
     // Unchecked, because the check would make the pipe non-blocking. Nothing is written through this handle.
     if let Ok(out) = standard_output().and_then(pipe::Sender::from_file_unchecked)

@@ -1,4 +1,4 @@
-//! The `webhook-id` of a message. Receivers drop a post whose id they know, so only a repeat may have the same one.
+//! The `webhook-id` of a message. Receivers deduplicate by this id, so only a retry may reuse one.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,13 +10,13 @@ use tidemark_protocol::changes::Format;
 use super::RawChange;
 use super::source::Range;
 
-/// The bytes of the hash that an id has.
+/// How many bytes of the content hash go into an id.
 const HASH_BYTES: usize = 18;
 
 /// Returns the id of the message that follows `range.since`. It has no dot, which separates the fields of a signature.
 ///
 /// A bookmark names its database and one transaction. So it is the id of that whole transaction in Tidemark's format. Any other
-/// message adds a hash of its content. That leaves out the times, which may differ in a repeat.
+/// message adds a hash of its content. The hash omits timestamps, which may differ in a retry.
 pub(super) fn message_id(
     event: &ChangeSet<RawChange>,
     range: &Range,

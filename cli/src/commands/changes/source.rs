@@ -1,4 +1,4 @@
-//! The database that the command follows, and the streams that it asks for.
+//! The database that `tidemark changes` follows, and the requests for its change streams.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{Args, RawChange};
 use crate::output::named;
 use crate::terminal::note;
 
-/// The command fails if no node answers at first for this long. Later it waits without end.
+/// The timeout of the first connection. Later reconnects have no timeout.
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
 const TABLE_NAMES: &str = "SELECT lower(name) FROM sqlite_schema WHERE type = 'table'";
 
@@ -30,7 +30,7 @@ pub(super) struct Range {
     pub(super) until: Option<Bookmark>,
     pub(super) net: bool,
     pub(super) tables: Option<Tables>,
-    /// Whether it is the snapshot of the tables that were added to a cursor.
+    /// Whether this range is the snapshot of tables that were added since the cursor was saved.
     pub(super) adds_tables: bool,
 }
 
@@ -72,11 +72,11 @@ impl<'a> Source<'a> {
         };
         let until = until.transpose().context("find the state of --until")?;
         if let (Since::Now, Some(until), true) = (since, until, ends_now) {
-            // The two must be the same state, also under writes.
+            // `--since now` and `--until now` must be the same state, even with concurrent writes.
             since = until.into();
         }
         if let (Since::Moment(moment), true) = (since, self.args.net && self.args.post.is_some()) {
-            // The cursor file gets the beginning before the first post.
+            // Resolve `--since` to a bookmark, so that it can be saved in the cursor file before the first post.
             let bookmark = self.client.find_bookmark(name, moment).await;
             since = bookmark.context("find the state of --since")?.into();
         }
@@ -125,7 +125,7 @@ impl<'a> Source<'a> {
     pub(super) fn before(&self, event: &ChangeSet<RawChange>, range: &Range) -> Option<Cursor> {
         match range.since {
             Since::Cursor(cursor) => Some(cursor),
-            // The saved cursor names the state of a snapshot of added tables already.
+            // Not needed for a snapshot of added tables, whose state the saved cursor names already.
             Since::Snapshot if !range.adds_tables => {
                 let request = ChangesRequest {
                     net: range.net,
@@ -144,7 +144,7 @@ impl<'a> Source<'a> {
                     inside: Some(inside),
                 })
             }
-            // A message in parts names the state before it.
+            // The cursor of a non-final part has the bookmark of the state before the transaction.
             Since::Now | Since::Moment(_) if !event.last => Some(event.cursor.bookmark.into()),
             Since::Snapshot | Since::Now | Since::Moment(_) => None,
         }
@@ -172,7 +172,7 @@ impl<'a> Source<'a> {
         Ok(names.context("list the tables at the saved cursor")?.rows)
     }
 
-    /// A mistyped name would look like a table without changes. It is no error, because the table may come later.
+    /// Warns of tables that do not exist, as a typo would go unnoticed. Not an error: they may be created later.
     pub(super) async fn warn_of_missing(&self, tables: Option<&Tables>) {
         let session = self.database.session(SessionStart::Unconstrained);
         if let Some(tables) = tables
@@ -187,7 +187,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Adds what to do if the saved cursor cannot be served.
+    /// Adds a hint to the error if the node cannot continue from the saved cursor.
     pub(super) fn explain(&self, error: Error) -> anyhow::Error {
         use FailureKind::{BadBookmark, Gone, LostCursor};
         match (&self.args.cursor_file, error.kind()) {

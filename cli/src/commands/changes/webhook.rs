@@ -30,11 +30,11 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 pub(super) struct Webhook {
     http: reqwest::Client,
     url: Url,
-    /// Each key signs, so that a receiver can change its secret without a pause.
+    /// Posts are signed with every key, so that a receiver can rotate its secret without downtime.
     keys: Vec<hmac::Key>,
 }
 
-/// How a receiver has answered for good.
+/// The receiver's final response to a post, after any retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Posted {
     Accepted,
@@ -50,7 +50,7 @@ impl Webhook {
             .user_agent(concat!("tidemark/", env!("CARGO_PKG_VERSION")));
         let http = match url.scheme() {
             "https" => http,
-            // The system may have no authorities.
+            // Plain HTTP needs no CA certificates, and the system may have none to load.
             "http" => http.tls_certs_only([]),
             _ => bail!("--post takes a URL that begins with http:// or https://"),
         };
@@ -75,7 +75,7 @@ impl Webhook {
         loop {
             let (reason, asked) = match self.send(id, body.clone()).await {
                 Ok(mut answer) if answer.status().is_success() => {
-                    // Only a connection whose body was read is used again.
+                    // Drain the body, so that the connection can be reused.
                     while let Ok(Some(_)) = answer.chunk().await {}
                     return Ok(Posted::Accepted);
                 }

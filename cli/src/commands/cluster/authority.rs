@@ -1,4 +1,4 @@
-//! A cluster's own authority: a key, and the certificates that it signs.
+//! A cluster's own certificate authority: a key, and the certificates that it signs.
 //!
 //! The authority's name is derived from its key, so only the key has to be kept.
 
@@ -15,7 +15,7 @@ use tidemark_protocol::env::Clock as _;
 pub(super) const VALID_MAX: Duration = Duration::from_secs(20 * 365 * 86_400);
 /// Certificates are valid from this long before their creation, because clocks differ.
 const EARLY: Duration = Duration::from_secs(86_400);
-/// Bytes of its key's digest in its name.
+/// How many bytes of the key's digest go into the authority's name.
 const NAME_BYTES: usize = 4;
 
 /// A certificate authority.

@@ -1,26 +1,26 @@
-//! The folder of a whole cluster's keys, and in it one for each node.
+//! The folder with a cluster's keys, which has a subfolder for each node.
 //!
 //! ```text
-//! authority-key.pem     makes certificates            of the owner alone
-//! authorities.pem       for all who are to believe them
-//! token-key.pem         makes tokens                  of the owner alone
-//! token-keys.pem        for the nodes, which check them
-//! cluster-secret        of the owner alone
-//! replica-secret        of the owner alone
-//! administrator.token   opens everything              of the owner alone
-//! names                 by which clients reach all nodes, beside each one's own; one a line
+//! authority-key.pem     signs certificates            private
+//! authorities.pem       the CA certificate that nodes and clients trust
+//! token-key.pem         signs tokens                  private
+//! token-keys.pem        the public keys with which nodes verify tokens
+//! cluster-secret        private
+//! replica-secret        private
+//! administrator.token   grants all rights             private
+//! names                 extra host names for every node's certificate, one per line
 //! backup, backup.key    the URL and the key of the backup, if there is one
-//! encrypt               a mark: each node gets a data key
+//! encrypt               a marker file: each node gets a data key
 //! monitoring/           for Prometheus; without secrets
-//! nodes/HOST/           what that node needs, and no more; copied there
-//!     tidemark.toml     where it is and whom it knows
-//!     certificate.pem   and its key
+//! nodes/HOST/           only the files that this node needs; to be copied to it
+//!     tidemark.toml     the node's address and peers
+//!     certificate.pem   the node's certificate and private key
 //!     authorities.pem, token-keys.pem, replica-secret
 //!     cluster-secret, backup.key    on voters only
-//!     data.key          with that mark; no other folder has a copy
+//!     data.key          only if `encrypt` exists; no other folder has a copy
 //! ```
 //!
-//! The folders of the nodes are also the list of them.
+//! The subfolders of `nodes` also serve as the list of nodes.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};
@@ -85,17 +85,17 @@ pub(super) struct Node {
     peers: Peers,
 }
 
-/// The other nodes that a node knows at its first start.
+/// The peers that a node is configured with for its first start.
 #[derive(Clone, Serialize, Debug)]
 #[serde(untagged, rename_all_fields = "kebab-case")]
 pub(super) enum Peers {
-    /// The voters with which its cell begins, itself among them.
+    /// The initial voters of the node's cell, including the node itself.
     Voters {
         node_id: String,
         voter: Vec<String>,
         home: Option<String>,
     },
-    /// A member of the cell that it joins.
+    /// A member of the existing cell that the node joins.
     Cell { join: String },
     /// The voters that a replica follows.
     Upstream { upstream: Vec<String> },
@@ -118,8 +118,8 @@ impl Node {
 pub(super) struct ExistingNode {
     pub(super) folder: PathBuf,
     pub(super) site: Site,
-    /// What tells a voter's cell from the others. A later cell learns its number only when it starts, so its first voter's id
-    /// stands for it. A replica has none.
+    /// A label for a voter's cell; `None` for a replica. A cell after the first gets its number only when it starts, so its first
+    /// voter's id is used instead.
     pub(super) cell: Option<String>,
 }
 
@@ -228,7 +228,7 @@ impl Folder {
         let staging = staging(&nodes)?;
         let is_replica = matches!(node.peers, Peers::Upstream { .. });
         let backup = self.backup.as_deref().filter(|_| !is_replica);
-        // The voters of a cluster that an earlier version made know no replica secret.
+        // A cluster that an earlier version created has no replica secret.
         let secrets: &[&str] = if !self.path.join(REPLICA_SECRET).try_exists()? {
             &[CLUSTER_SECRET]
         } else if is_replica {
@@ -253,7 +253,7 @@ impl Folder {
         let certificate = self.certificate(site, valid)?;
         private_file::create(&staging.path().join(CERTIFICATE), &certificate)?;
         let mut configuration = CONFIGURATION_COMMENT.to_owned() + &toml::to_string(node)?;
-        // Two cells cannot share a prefix.
+        // A new cell gets no backup URL, because two cells cannot share a backup prefix.
         let is_of_new_cell = matches!(node.peers, Peers::Voters { home: Some(_), .. });
         if let Some(url) = backup.filter(|_| !is_of_new_cell) {
             configuration += &toml::to_string(&BTreeMap::from([("backup", url)]))?;
@@ -269,7 +269,7 @@ impl Folder {
         written.with_context(|| format!("write '{}'", folder.display()))
     }
 
-    /// Puts a new certificate in the place of a node's.
+    /// Replaces a node's certificate with a new one.
     pub(super) fn renew(&self, node: &ExistingNode, valid: Duration) -> anyhow::Result<()> {
         let certificate = self.certificate(&node.site, valid)?;
         replace(&node.folder.join(CERTIFICATE), &certificate)
@@ -283,7 +283,7 @@ impl Folder {
         certificate.with_context(|| format!("make a certificate for '{}'", site.host()))
     }
 
-    /// The nodes that have a folder, by its name.
+    /// Returns the nodes that have a folder, sorted by folder name.
     pub(super) fn nodes(&self) -> anyhow::Result<Vec<ExistingNode>> {
         let nodes = self.path.join(NODES);
         let entries = std::fs::read_dir(&nodes);

@@ -12,7 +12,7 @@ use tidemark_server::config::{PORT_DEFAULT, is_base_url};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Site {
     pub(super) region: Region,
-    /// Name or address by which other nodes and clients reach it, and the port.
+    /// The host and port at which other nodes and clients reach the node.
     pub(super) address: Address,
 }
 
@@ -47,12 +47,12 @@ impl Site {
         Some(Self { region, address })
     }
 
-    /// Name or address, without the port: what its certificate is for.
+    /// Returns the host name or IP address that the node's certificate is issued for.
     pub(super) fn host(&self) -> &str {
         &self.address.host
     }
 
-    /// Base URL by which others reach it.
+    /// Returns the node's advertised base URL.
     pub(super) fn url(&self) -> String {
         format!("https://{}", self.address)
     }
@@ -66,8 +66,8 @@ impl Site {
         }
     }
 
-    /// Returns the address to listen on. That is every address of the machine, since others may reach it by one that it does not
-    /// know. A node on loopback listens only there.
+    /// Returns the address to listen on: all interfaces, since the advertised address may not be a local one. A node on loopback
+    /// listens only there.
     pub(super) fn listen(&self) -> SocketAddr {
         let ip = match self.host().parse::<IpAddr>() {
             Ok(ip) if ip.is_loopback() => ip,

@@ -1,4 +1,4 @@
-//! What is made, for whom, and what is left alone.
+//! Tests which files the command creates for each node, and that it overwrites none.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, String> {
     files
 }
 
-/// The configuration with which a node starts, certificate and all.
+/// Loads a node's configuration as at startup, including its certificate.
 fn config(dir: &Path, node: &str, role: Role) -> Config {
     let file = dir.join("nodes").join(node).join("tidemark.toml");
     let config = Config::load(Some(&file), Settings::default(), role).unwrap();

@@ -1,4 +1,4 @@
-//! Says whether the cell of a database has a backup.
+//! Checks whether the cell of a database has a backup.
 
 use tidemark_client::CellId;
 use tidemark_protocol::cluster::ClusterCell;
@@ -26,7 +26,7 @@ impl Databases {
         }
     }
 
-    /// The command does its work without these, so a failure is no error.
+    /// Fetches the cluster's cells. Errors are ignored, because the result is only informational.
     async fn cells(&self) -> Option<Vec<ClusterCell>> {
         let Nodes { urls, access } = self.nodes.resolve().ok()?;
         for url in &urls {

@@ -119,7 +119,7 @@ fn summary(entry: &HistoryEntry) -> String {
     }
 }
 
-/// Says what a restore would change.
+/// Formats the changes that a restore would make.
 pub(crate) fn preview_text(differences: &[Difference]) -> String {
     if differences.is_empty() {
         return "a restore would change nothing".to_owned();

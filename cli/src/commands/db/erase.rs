@@ -1,4 +1,4 @@
-//! `tidemark db erase` removes a database with all its past, and reports what nodes and backups still have of it.
+//! `tidemark db erase` removes a database with all its history, and reports any of its data left on nodes and in backups.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use crate::output::{counted, first_few};
 use crate::progress::during;
 use crate::terminal::note;
 
-/// A node that hangs must not keep the answers of the others from being renewed.
+/// The timeout for each node, so that one that hangs does not block polling the others.
 const ANSWER_WAIT: Duration = Duration::from_secs(15);
-/// The time between two rounds of questions to the nodes.
+/// The interval at which the nodes are polled.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
@@ -141,8 +141,8 @@ impl Databases {
         Ok(erased.inspect_err(|_| note!("to try again, name the database by its UUID, {uuid}"))?)
     }
 
-    /// Asks all nodes until none has anything left or the time is over. Returns their number, and what is left.
-    /// A node that was `known`, or was seen in any round, is asked until it has answered that it has nothing.
+    /// Polls all nodes until none has data of the erased database, or `wait` is over. Returns the node count and what is left. A node
+    /// in `known`, or seen in any round, is polled until it reports that nothing is left.
     async fn remains(
         &self,
         erasure: &Erasure,

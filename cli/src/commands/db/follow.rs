@@ -3,7 +3,7 @@
 //! A database moves if both of these hold:
 //!
 //! - On each of its newest three days with at least 20 writes, the same other region sent 80 % of them, and all three came after its
-//!   last move. Whole days are immune to the rhythm of a day.
+//!   last move. Counting whole days cancels out time-of-day patterns.
 //! - No move of it was attempted for seven days, by anyone. So whatever the load does, it moves at most once a week.
 
 use std::collections::HashMap;
@@ -27,8 +27,8 @@ use crate::progress::during;
 
 const PAUSE_AFTER_MOVE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// Finds the region that has sent most writes on three days in a row. A day counts once every node was collected after its end.
-/// Beside `max`, SQLite takes a bare column from the row that has the maximum.
+/// Finds the region that has sent most writes on three days in a row. A day counts once every node's usage was collected after its
+/// end. Beside `max`, SQLite takes a bare column from the row that has the maximum.
 const LEADING_REGIONS: &str = "\
 WITH by_region AS (
   SELECT uuid, day, region, sum(writes) AS writes FROM usage
@@ -66,13 +66,13 @@ struct Leading {
     first_day: String,
 }
 
-/// What became of a database whose writes come from another region.
+/// The decision for a database whose writes come from another region.
 #[derive(Serialize)]
 struct Decision<'d> {
     name: &'d str,
     uuid: DatabaseId,
     to: &'d str,
-    /// It is `moves`, `would move`, `stays` or `failed`.
+    /// One of `moves`, `would move`, `stays` and `failed`.
     outcome: &'static str,
     reason: Option<String>,
 }
@@ -184,7 +184,7 @@ impl Databases {
                 Ok(Some(status.reason.unwrap_or_default()))
             }
             Ok(_) => Ok(None),
-            // Its jurisdiction keeps it where it is.
+            // The database's jurisdiction forbids the move.
             Err(error) if error.kind() == Some(FailureKind::BadRequest) => {
                 Ok(Some(error.to_string()))
             }
@@ -193,7 +193,7 @@ impl Databases {
     }
 }
 
-/// Says why the last move of a database forbids another one now. `first_day` is the oldest day that speaks for it.
+/// Returns why a database's last move forbids another now. `first_day` is the oldest of the three days of usage.
 fn reason_to_wait(last: &MoveReport, first_day: &str, now: Timestamp) -> Option<&'static str> {
     let changed_at = last.changed_at.as_deref();
     let Some(at) = changed_at.and_then(|it| it.parse::<Timestamp>().ok()) else {
@@ -219,7 +219,7 @@ mod tests {
 
     use super::*;
 
-    /// At stake: a database that is sent back and forth, or that follows days from before an operator placed it.
+    /// Guards against moving a database back and forth, or because of usage from before an operator moved it.
     #[test]
     fn database_moves_at_most_once_a_week_and_only_for_days_after_its_last_move() {
         let last = |state, at: Option<&str>| {

@@ -1,4 +1,4 @@
-//! `tidemark db restore` shows what a restore would change, asks, restores, and says how to undo it.
+//! `tidemark db restore` previews the changes, asks for confirmation, restores, and prints how to undo the restore.
 
 use anyhow::Context as _;
 use serde_json::json;
@@ -33,7 +33,7 @@ impl Databases {
         let client = &self.client;
         let info = find_database(client, Some(&args.database)).await?;
         let (name, uuid) = (&info.name, &info.uuid);
-        // The state is fixed here, because `5m ago` moves on while the user reads the preview.
+        // Resolve the moment to a bookmark once, because `5m ago` moves on while the user reads the preview.
         let bookmark = during("finding the state", client.find_bookmark(uuid, args.to)).await?;
         let (past, state) = (Past::Bookmark(bookmark), short(bookmark));
         let mut document = json!({ "database": name, "to": bookmark });

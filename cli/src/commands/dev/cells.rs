@@ -20,7 +20,7 @@ const SCHEMA: &str =
 /// The median of this many writes is shown. The first may have to find the database and to connect.
 const WRITES: usize = 5;
 
-/// Makes the voter at `site` reach all others through relays. The first site is the home.
+/// Makes the voter at `site` reach all others through relays. The first site is the home cell.
 pub(super) async fn connect(
     config: &mut Config,
     site: &Site,
@@ -38,7 +38,7 @@ pub(super) async fn connect(
     Ok(())
 }
 
-/// The others need a voter's id before it starts. It depends only on the region, so `--wan` may change between runs.
+/// Derives a voter's id, which its peers need before it starts. Only the region counts, so `--wan` may change between runs.
 fn node_id(site: &Site) -> NodeId {
     let name = site.region.as_str().bytes();
     NodeId(name.fold(0, |id: u64, byte| {

@@ -1,6 +1,6 @@
-//! `tidemark dev stop REGION` and its like. They reach the running cluster through a Unix socket in its directory.
+//! `tidemark dev stop REGION` and `start REGION`. They reach the running cluster through a Unix socket in its directory.
 //!
-//! A request is one line of JSON, and the reply is a `Result` in JSON. Standard input cannot serve here: a shell suspends
+//! A request is one line of JSON, and the reply is a `Result` in JSON. Standard input cannot be used instead: a shell suspends
 //! `tidemark dev &` when it reads from the terminal.
 
 use std::convert::Infallible;
@@ -36,7 +36,7 @@ pub(super) enum Action {
     },
 }
 
-/// Has the cluster in `data` perform the action, and returns its report.
+/// Sends the action to the dev cluster that runs in `data`, and returns its reply.
 pub(super) async fn send(data: &Path, action: &Action) -> anyhow::Result<String> {
     let mut stream = UnixStream::connect(data.join(SOCKET))
         .await
@@ -56,12 +56,12 @@ pub(super) async fn send(data: &Path, action: &Action) -> anyhow::Result<String>
     reply.map_err(anyhow::Error::msg)
 }
 
-/// Opens the socket. The nodes must hold the locks of their directories, so that an existing socket is an earlier run's.
+/// Opens the control socket. The nodes must hold their directory locks, which proves that an existing socket is stale.
 ///
-/// The cluster also runs without it, as in a directory whose path is too long for a socket.
+/// Failure is not fatal. It happens, for example, if the directory's path is too long for a socket.
 pub(super) fn listen(data: &Path) -> Option<UnixListener> {
     let path = data.join(SOCKET);
-    // If the file stays, binding reports it.
+    // If the stale socket cannot be removed, `bind` reports the error.
     let _ = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path);
     if let Err(error) = &listener {
@@ -89,7 +89,7 @@ pub(super) async fn serve(
         };
         let reply = perform(&mut stream, sites, nodes).await;
         let reply = serde_json::to_vec(&reply.map_err(|error| format!("{error:#}")))?;
-        // The user may have interrupted the command.
+        // Ignore a write error: the user may have interrupted `dev stop` or `dev start`.
         let _ = stream.write_all(&reply).await;
     }
 }

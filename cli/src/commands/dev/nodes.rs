@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// The primary has the number 0. All waits here are cancel-safe.
+/// The nodes of a dev cluster, with the primary at index 0. All async methods are cancel-safe.
 #[derive(Default)]
 pub(super) struct Nodes(Vec<Node>);
 
@@ -46,7 +46,7 @@ impl Nodes {
         node.task = Some(tokio::spawn(run));
     }
 
-    /// Returns once the node has closed its files.
+    /// Stops a node, and waits until it has closed its files.
     pub(super) async fn stop(&mut self, number: usize) -> anyhow::Result<()> {
         let node = &mut self.0[number];
         node.stop.cancel();

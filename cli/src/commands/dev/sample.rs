@@ -1,14 +1,14 @@
 //! The sample database of `tidemark dev`: a small shop, the same on every machine.
 //!
-//! Loaded through the API like anybody's data, in batches. Its view is created last, so a shop with
-//! the view is complete and one without is what an interrupted load left.
+//! Loaded through the API like user data, in batches. Its view is created last, so a shop with the view is complete and one without
+//! is what an interrupted load left.
 
 use anyhow::Context;
 use tidemark_client::{Client, Error, FailureKind, Statement, Value};
 
 use crate::progress::Progress;
 
-/// What it is called.
+/// The name of the sample database.
 pub(crate) const SAMPLE: &str = "sample";
 
 const SCHEMA: &str = "
@@ -187,7 +187,7 @@ fn insert(sql: &str, params: Vec<Value>) -> Statement {
     }
 }
 
-/// A day of the year, as text. Every month ends at the 28th here.
+/// Returns a random date in `year`, as text. The day is at most 28, to be valid in every month.
 fn day(random: &mut fastrand::Rng, year: u16) -> String {
     format!("{year}-{:02}-{:02}", random.u8(1..=12), random.u8(1..=28))
 }

@@ -1,4 +1,4 @@
-//! The files that make the nodes of `tidemark dev` require tokens, and sign those of test users. They stay between runs.
+//! The token and key files of `tidemark dev`, for `--tokens` and for test users. They are kept between runs.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ pub(super) fn require(data: &Path, config: &mut Config) -> anyhow::Result<Secret
     Ok(secret)
 }
 
-/// Returns the lines that come before the commands to try.
+/// Returns the instructions for using tokens, which are printed at startup.
 pub(super) fn advice(data: &Path) -> String {
     format!(
         "The nodes require a token. {} signs tokens, and this one allows everything:\n\n\

@@ -1,4 +1,4 @@
-//! How far the dev cluster's replicas are: `WEUR=40ms,APAC=90ms`.
+//! The `--wan` flag, which gives the latency of each dev replica: `WEUR=40ms,APAC=90ms`.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ pub(crate) struct Wan(pub(crate) Vec<(Region, Duration)>);
 
 /// The default replicas, with about the delays across the Atlantic and the Pacific.
 pub(crate) const WAN_DEFAULT: &str = "WEUR=40ms,APAC=90ms";
-/// Most replicas of a dev cluster: all of them share one process.
+/// The maximum number of replicas in a dev cluster: all of them share one process.
 const REPLICAS_MAX: usize = 16;
 
 impl FromStr for Wan {

@@ -1,7 +1,7 @@
 //! Applies the pending migrations.
 //!
-//! A migration and its record are one import, and so one transaction. It begins with a check that the table is as this client
-//! knows it. So nothing runs by a plan that another client or a restore has outdated. The client then reads the table again.
+//! A migration and its row in the migrations table are one import, and so one transaction. It first checks that the table is
+//! unchanged since this client read it. If another client or a restore has changed it, nothing runs, and the client plans again.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -25,7 +25,7 @@ use crate::terminal::{self, note};
 
 const CHECK_DROPS: &str = "PRAGMA check_drops;";
 
-/// `apply` gives up if other clients outdate so many of its plans.
+/// `apply` gives up after this many plans were made stale by other clients.
 pub(super) const PLANS_MAX: usize = 20;
 
 /// A migration that is ready to run.
@@ -33,21 +33,21 @@ pub(super) struct Migration {
     /// The path of its file.
     pub(super) name: String,
     recorded_as: String,
-    /// The records that its own replaces.
+    /// The names in the migrations table that this migration's row replaces: earlier runs of a repeatable one.
     replaces: Vec<String>,
-    /// A migration in a programming language has none.
+    /// `None` for a migration that is written in a programming language.
     sql: Option<Sql>,
-    /// The file may change the table itself.
+    /// Whether the SQL mentions the migrations table, and so may change it.
     names_table: bool,
 }
 
 /// The parts of a migration's transaction.
 struct Sql {
-    /// What runs before the check of the table.
+    /// The statements that run before the check that the migrations table is unchanged.
     head: String,
-    /// The file's statements, and the record on a line of its own.
+    /// The file's statements, then one line that records the migration as applied.
     body: String,
-    /// The statements that store the checksum. They continue the record's line.
+    /// The statements that store the checksum. They are appended to the last line of `body`.
     checksum: String,
 }
 
@@ -55,7 +55,7 @@ pub(super) enum Applied {
     /// This client applied the migration, which led to this bookmark.
     Now(Option<String>),
     ByAnother,
-    /// It did not run, because the table has changed in a way that this plan does not foresee.
+    /// The migration did not run, because the migrations table changed in a way that needs a new plan.
     Outdated,
 }
 
@@ -150,7 +150,7 @@ pub(super) async fn pending(
     }
     let mut skipped = Vec::new();
     for name in &checks.skip_baseline {
-        // A script may also give the flag for databases that do not need it, where the file is left out in any case.
+        // Also accept a baseline that is left out anyway: a script may pass the flag for every database.
         let left_out = plan.layout.left_out.values().flatten();
         let members = plan.layout.migrations.iter().map(|it| &it.file.path);
         let mut files = members.chain(left_out).filter_map(|it| FileName::of(it));
@@ -164,7 +164,7 @@ pub(super) async fn pending(
     for name in &checks.skip_row_check {
         unchecked.push(&plan.layout.migrations[plan.find(name)?].name);
     }
-    // Even with IF NOT EXISTS, this needs a right that a migration of rows does not need.
+    // Create the table only if it is missing: even IF NOT EXISTS needs the schema right, which a data migration does not.
     let create = plan.entries.is_none().then(|| ledger.create_statement());
     let create = create.unwrap_or_default();
     let mut has_checks = false;
@@ -185,16 +185,16 @@ pub(super) async fn pending(
         let is_checked = script::drops_table(&body) && !unchecked.contains(&&migration.name);
         has_checks |= is_checked;
         let check = if is_checked { CHECK_DROPS } else { "" };
-        // A node treats identical files as one import. The comment keeps those of two clients apart.
+        // A node deduplicates imports of identical files. A unique SQL comment keeps two clients' imports apart.
         let unique = ledger.client.new_request_id();
         let record = ledger.record_statements(migration) + &ledger.keep_statement(kept);
         let names_table = body.to_lowercase().contains(&ledger.table.to_lowercase());
         let mut checksum = String::new();
-        // A tool that writes migrations from a model may drop the table of checksums, which the model lacks.
+        // Also recreate the checksum table after a DROP: an ORM may drop it, because it is not in the model.
         if plan.checksums.is_none() || (names_table && script::drops_table(&body)) {
             checksum += &checksums::create_statement(&ledger.table);
         }
-        // A repeatable migration is meant to change.
+        // Store no checksum for a repeatable migration, which is meant to change.
         if migration.file.kind != Kind::Flyway('R') {
             checksum += &checksums::store_statement(
                 &ledger.table,
@@ -244,7 +244,8 @@ pub(super) async fn pending(
     Ok(migrations)
 }
 
-/// Names each guard that cannot fail, and that the database has on its way to the newest statements. A failed migration leaves it there.
+/// Warns of each `require` guard that admits everybody in an older version of the named statements. Such a guard stays installed if
+/// the migrations stop before the one that replaces it.
 fn warn_of_earlier_guards(plan: &Plan) -> anyhow::Result<()> {
     let all = plan.layout.migrations.iter();
     let releases = Vec::from_iter(
@@ -273,7 +274,7 @@ fn warn_of_earlier_guards(plan: &Plan) -> anyhow::Result<()> {
 }
 
 impl Migration {
-    /// Runs it if the table has the names in `recorded`, and keeps those up to date. `later` are the migrations after it.
+    /// Runs this migration if the migrations table matches `recorded`, and updates `recorded`. `later` are the migrations after it.
     pub(super) async fn apply(
         &self,
         ledger: &Ledger,
@@ -295,7 +296,7 @@ impl Migration {
             );
         };
         let mut checksum = Some(checksum.as_str());
-        // Each further round gives up the checksum, or needs another of our migrations to be recorded.
+        // The loop ends: each retry either drops the checksum, or follows another client applying one of our migrations.
         while !recorded.contains(&self.recorded_as) {
             let sql = format!(
                 "{head}{}{body}{}\n",
@@ -324,13 +325,13 @@ impl Migration {
             if !error.is::<Refused>() {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
             }
-            // A migration of rows needs no right to create tables.
+            // Retry without the checksum: a data migration must not need the right to create the checksum table.
             if failure_texts::is_missing_right(&error.to_string(), Right::Schema)
                 && checksum.take().is_some()
             {
                 continue;
             }
-            // Without the table, a refusal by the check could pass for an error in the file.
+            // Reread the migrations table, to distinguish a concurrent change to it from an error in the file.
             let now = ledger.names().await;
             let now = now.with_context(|| format!("{name} did not run ({error})"))?;
             if now == *recorded {
@@ -361,7 +362,7 @@ impl Migration {
         Ok(Applied::ByAnother)
     }
 
-    /// Names the place of an error by its line. The node's statement number also counts the statements that were added.
+    /// Rewrites the node's error to name the file and line. Its statement number is dropped, as it counts our added statements.
     fn locate(&self, sql: &str, refusal: &str) -> anyhow::Error {
         let name = &self.name;
         if let Some(harm) = failure_texts::why_check_drops_failed(refusal) {
@@ -373,7 +374,7 @@ impl Migration {
         let location = failure_texts::split_location(refusal);
         let message = without_offset(location.map_or(refusal, |(message, ..)| message));
         match location {
-            // The last line is the record. Foreign keys are checked there.
+            // The last line is ours, and records the migration. Foreign key violations are reported there.
             Some((_, line, statement)) if line != sql.lines().count() => {
                 anyhow!("{name}, line {line}: {message}, in {statement}")
             }

@@ -39,7 +39,7 @@ pub(super) async fn run(
     let mut migrations = Vec::new();
     let all = plan.layout.migrations[..=end].iter().enumerate();
     for (index, migration) in all.filter(|(_, it)| plan.is_pending(it)) {
-        // Only naming a file overrules the other tool.
+        // A file that the other tool's table does not show as applied is recorded only if `--to` names it.
         match listed
             .as_ref()
             .filter(|it| !named.contains(&index) && it.states[index] != State::Applied)
@@ -102,8 +102,8 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Some doubts end with a record, because the table cannot tell whether we have run a file or only recorded it. Fails if `apply`
-/// would then run a file without asking, for which it asks today.
+/// Fails if recording `recorded` would let the next `apply` silently run a file that it now refuses as in doubt. That can happen
+/// because the migrations table does not show whether a file was run or only recorded.
 fn refuse_to_end_doubts(plan: &Plan, before: &[State], recorded: &[&Member]) -> anyhow::Result<()> {
     let after = plan.listed_by_others(recorded)?;
     let is_refused = |index: usize| {

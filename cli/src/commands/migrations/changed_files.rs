@@ -13,13 +13,13 @@ use crate::terminal::note;
 pub(super) struct ChangedFile {
     pub(super) path: String,
     pub(super) recorded_as: String,
-    /// The checksum that it has now.
+    /// The file's current checksum.
     checksum: String,
-    /// Only the line ends inside its strings differ.
+    /// Whether only the line endings inside string literals differ.
     pub(super) only_line_ends: bool,
 }
 
-/// Compares the applied files with their checksums, as far as they have any.
+/// Returns the applied files that differ from their stored checksum. Files without one are skipped.
 pub(super) fn find(plan: &Plan) -> anyhow::Result<Vec<ChangedFile>> {
     let mut changed = Vec::new();
     for migration in plan
@@ -73,7 +73,7 @@ pub(super) fn find_renamed(plan: &Plan) -> anyhow::Result<Vec<(&str, &str)>> {
     Ok(renamed)
 }
 
-/// Says what to do about a file that [`find_renamed`] has found.
+/// Returns the advice for a file that [`find_renamed`] has found.
 pub(super) fn describe_renamed(path: &str, old: &str) -> String {
     format!(
         "{path} seems to be {old}, which is applied already, but its SQL differs. If you renamed and edited that file, give it its \

@@ -1,7 +1,7 @@
-//! The table with a checksum of each applied migration. It stands beside the table of migrations, whose columns are wrangler's.
+//! The table with a checksum of each applied migration. It is separate from the migrations table, whose columns are wrangler's.
 //!
-//! Other tools and earlier releases write no checksums, and may replace a record. So a checksum repeats the id and the time of its
-//! record, and counts only while both match.
+//! Other tools and earlier releases write no checksums, and may replace a migration's row. So each checksum is stored with that row's
+//! id and time, and is valid only while both match.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use tidemark_protocol::sql::tokens;
 
 use super::ledger::Ledger;
 
-/// The table has the name of the table of migrations, followed by this.
+/// The checksum table's name is the migrations table's name plus this suffix.
 pub(super) const SUFFIX: &str = "_sql_checksums";
 
-/// The checksums by the recorded names. It is `None` if there is no table.
+/// The checksums by migration name, or `None` if there is no checksum table.
 pub(super) type Checksums = Option<BTreeMap<String, String>>;
 
 /// Returns the checksum of the SQL that a file runs. Comments, spaces, the kind of line ends and the last semicolon do not count.
@@ -52,7 +52,7 @@ fn hash_tokens(sql: &str) -> String {
         .collect()
 }
 
-/// Returns the name of the table that belongs to this table of migrations.
+/// Returns the name of the checksum table for this migrations table.
 pub(super) fn table(migrations: &str) -> String {
     format!("{migrations}{SUFFIX}")
 }
@@ -106,7 +106,7 @@ pub(super) fn store_statement(migrations: &str, name: &str, checksum: &str) -> S
 mod tests {
     use super::*;
 
-    /// Databases store these checksums, so no release may compute others.
+    /// Databases store these checksums, so the algorithm must never change.
     #[test]
     fn only_the_sql_that_runs_counts() {
         // printf "SELECT\0'a\nb'\0<\0=\0x\0" | sha256sum

@@ -17,7 +17,7 @@ use crate::terminal::note;
 
 /// The error of [`Ledger::keep_statement`] begins like this.
 pub(super) const NOT_KEPT: &str = "integer overflow";
-/// Explains that error.
+/// The message shown to the user for a `NOT_KEPT` error.
 pub(super) const NOT_KEPT_REASON: &str = "the table of migrations would lack the record of a migration that has run and is still in \
     the folder, so it would run again. Remove the statement, trigger or ON CONFLICT clause that discards records";
 
@@ -29,10 +29,10 @@ pub(super) struct Ledger {
     pub(super) uuid: String,
     pub(super) table: String,
     pub(super) ignores_other_tools: bool,
-    /// The nodes, and the other arguments that led to this database, table and folder.
+    /// The command's arguments that select the nodes, database, table and folder, for printing follow-up commands.
     pub(super) nodes: NodeArgs,
     pub(super) arguments: Vec<String>,
-    /// A migration is first sent in one request. A node runs only a few imports at a time.
+    /// Whether to try each migration as a single request before an import. A node runs only a few imports at a time.
     pub(super) sends_scripts: bool,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Entry {
 }
 
 impl Ledger {
-    /// Whether the row `t` of the schema is of a table that was made as this one is.
+    /// A SQL condition that is true if the row `t` of `sqlite_schema` describes a migrations table.
     pub(super) const CONDITION: &str =
         "t.sql LIKE '%name TEXT UNIQUE,%applied_at TIMESTAMP DEFAULT CURRENT_TIMESTAMP NOT NULL%'";
 
@@ -70,7 +70,7 @@ impl Ledger {
                 }) => {
                     return Err(Refused(message).into());
                 }
-                // An import may be larger and take longer, and older nodes have it.
+                // Fall back to an import, which has higher size and time limits, and which older nodes support.
                 Err(Error::Failed {
                     kind: FailureKind::TooLarge | FailureKind::Deadline | FailureKind::BadRequest,
                     ..
@@ -110,7 +110,7 @@ impl Ledger {
         Ok(Some(entries.all().await.with_context(context)?.rows))
     }
 
-    /// Whether no other table was made as this one is, for another folder.
+    /// Whether the database has no other migrations table, such as one for another folder.
     pub(super) async fn is_the_only_one(&self) -> anyhow::Result<bool> {
         let sql = format!(
             "SELECT 1 FROM sqlite_schema t WHERE name <> ? COLLATE NOCASE AND {}",
@@ -161,7 +161,7 @@ impl Ledger {
 
     /// Returns the statements that record a migration, on one line. They fail if it is recorded already.
     pub(super) fn record_statements(&self, migration: &Member) -> String {
-        // The migration may have made a temporary table of the same name.
+        // Qualify with `main`: the migration may have created a temporary table of the same name.
         let table = format!("main.{}", quoted(&self.table));
         let name = text(&migration.name);
         let insert = format!("INSERT INTO {table} (name) VALUES ({name});");
@@ -197,7 +197,7 @@ impl Ledger {
 
 /// Returns an expression that fails if the condition holds.
 fn fail_if(condition: &str) -> String {
-    // Only a trigger can raise an error of its own, but abs() fails for the least integer.
+    // RAISE works only in triggers, so cause an error with abs(), which overflows for the smallest integer.
     format!("abs({} - ({condition}))", -i64::MAX)
 }
 

@@ -13,7 +13,7 @@ use tidemark_protocol::Value;
 use tidemark_protocol::render::{Discard, ResultSink, RowCollector};
 use tidemark_protocol::sql::skip_to_statement;
 
-/// The database that the migrations of a folder make.
+/// A temporary database with all migrations of a folder applied.
 pub(crate) struct LocalSchema {
     file: SqliteFile,
     _folder: TempDir,
@@ -68,7 +68,7 @@ impl LocalSchema {
         self.file.run(sql, Rules::Request, sink)
     }
 
-    /// Returns the rows of a query. A value that is no text becomes an empty one.
+    /// Returns the rows of a query as strings. A non-text value becomes an empty string.
     pub(crate) fn texts(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
         let mut sink = RowCollector::default();
         self.run(sql, &mut sink)?;

@@ -1,6 +1,6 @@
 //! Migrations for all databases that match a pattern.
 //!
-//! Each database's own table is the only state, so repeating a command is all that is needed after any interruption. Databases
+//! Each database's migrations table is the only state, so repeating a command is all that is needed after any interruption. Databases
 //! whose tables have the same names and checksums share one plan.
 
 mod apply;
@@ -59,11 +59,11 @@ type Schema = BTreeMap<String, String>;
 /// One command on the databases of a pattern.
 pub(super) struct Many<'a> {
     args: &'a DatabaseArgs,
-    /// Without them, the pending files are not read.
+    /// The flags of `apply`. If `None`, the pending files are neither read nor checked.
     checks: Option<&'a Checks>,
     folder: Folder,
     table: String,
-    /// Its databases include the template.
+    /// The matching databases, plus the template.
     matching: Matching,
     template: Option<MatchedDatabase>,
     plans: RefCell<HashMap<Recorded, Rc<Planned>>>,
@@ -83,12 +83,12 @@ impl Planned {
     }
 }
 
-/// What a look at one database found.
+/// The migration plan, size and schema of one database.
 struct Seen {
     ledger: Ledger,
     planned: Rc<Planned>,
     bytes: u64,
-    /// It is empty unless it was asked for.
+    /// Empty unless requested with `with_schema`.
     schema: Schema,
 }
 
@@ -148,7 +148,7 @@ impl<'a> Many<'a> {
         others.cloned().collect()
     }
 
-    /// Gives up on the databases that have no outcome yet.
+    /// Marks the databases that have no outcome yet as `NotTried`.
     fn stop<T>(&self, outcomes: &mut Outcomes<T>) {
         let others = Self::without_outcome(&self.matching.databases, outcomes);
         outcomes.extend(others.into_iter().map(|it| (it, Outcome::NotTried)));
@@ -176,7 +176,7 @@ impl<'a> Many<'a> {
                 self.stop(outcomes);
                 return Ok(false);
             }
-            // A copy is listed before it reads the template. So this list has every one that was made of the old state.
+            // List again. A new database is listed before it copies the template, so this finds every copy of the old template.
             databases = self.matching.list_again().await?;
         }
         let others = Self::without_outcome(&databases, outcomes);
@@ -197,13 +197,13 @@ impl<'a> Many<'a> {
             table: self.table.clone(),
             ignores_other_tools: self.args.ignore_other_tools,
             nodes: self.args.target.nodes().clone(),
-            // Errors that differ only in the name are reported together.
+            // Use a placeholder for the name, so that otherwise equal errors are grouped in the report.
             arguments: self.args.to_arguments(Some("DATABASE")),
             sends_scripts: false,
         }
     }
 
-    /// Finds out what a database lacks. That usually takes one request.
+    /// Reads a database's applied migrations and plans the pending ones, usually in one request.
     async fn look_at(&self, database: &MatchedDatabase, with_schema: bool) -> anyhow::Result<Seen> {
         for _ in 0..PLANS_MAX {
             if let Some(seen) = self.look_once(database, with_schema).await? {
@@ -213,7 +213,7 @@ impl<'a> Many<'a> {
         Err(keeps_changing(&self.table))
     }
 
-    /// Returns `None` if the table of migrations has changed between two requests, so that the plan may not fit the schema.
+    /// One attempt of `look_at`. Returns `None` if the migrations table changed meanwhile, so the plan may not fit the schema.
     async fn look_once(
         &self,
         database: &MatchedDatabase,
@@ -227,7 +227,7 @@ impl<'a> Many<'a> {
             other_tools::condition(),
             Ledger::CONDITION
         );
-        // Another tool may have created the table of migrations, with other spaces in its SQL and no table of checksums.
+        // Omit the migrations and checksum tables: another tool may format the first differently, and omit the second.
         let schema = "SELECT type || ' ' || name, sql FROM sqlite_schema WHERE ?2 AND sql IS NOT NULL \
                       AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name <> ?1 COLLATE NOCASE AND name NOT GLOB '*' || ?3";
         let mut queries = vec![
@@ -270,7 +270,7 @@ impl<'a> Many<'a> {
             sends_scripts: bytes <= SMALL_BYTES_MAX,
             ..self.ledger_of(database)
         };
-        // The rows of other tables of migrations bear on the plan too.
+        // Other migrations tables affect the plan too, so a database that has any cannot share a cached plan.
         let planned = match has_others {
             true => self.plan(&ledger).await?,
             false => self.shared_plan(&recorded, &ledger).await?,
@@ -294,7 +294,7 @@ impl<'a> Many<'a> {
             return Ok(known);
         }
         let planned = self.plan(ledger).await?;
-        // The plan has read the table again, and that may have changed.
+        // Cache the plan under the state that it read itself, which may be newer than `recorded`.
         let mut plans = self.plans.borrow_mut();
         Ok(Rc::clone(
             plans.entry(planned.recorded()).or_insert(planned),

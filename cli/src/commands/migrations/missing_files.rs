@@ -1,7 +1,7 @@
-//! Finds the files that Flyway has run, and that the folder no longer has as they were.
+//! Finds the files that Flyway has run, and that are now missing or changed.
 //!
-//! Such a file may have been deleted, renamed, split or summed up in others, under any name and with any text. Flyway's table can have any
-//! name too. Only the user knows which it was, so every pending file is in doubt until we have taken over.
+//! Such a file may have been deleted, renamed, split or merged into others, and Flyway's table can have any name. So any pending file
+//! might repeat it, and is in doubt until Tidemark has recorded a migration that Flyway does not list.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub(super) struct MissingFiles {
 }
 
 impl MissingFiles {
-    /// Compares Flyway's tables with the folder, and warns of changed files. It does nothing once we have taken over.
+    /// Compares Flyway's tables with the folder, and warns of changed files. Does nothing once Tidemark has taken over from Flyway.
     pub(super) fn find(
         folder: &Folder,
         tables: &[Table],
@@ -72,13 +72,13 @@ impl MissingFiles {
         Ok(None)
     }
 
-    /// Whether they still count with these records.
+    /// Whether the missing files still put pending ones in doubt, given these recorded migrations.
     pub(super) fn count_with(&self, recorded: &[&str]) -> bool {
         !has_taken_over(&self.listed, recorded)
     }
 }
 
-/// Whether a file is recorded that Flyway does not list. The database is then no longer Flyway's.
+/// Whether Tidemark has recorded a file that Flyway does not list, so Flyway no longer manages the database.
 fn has_taken_over(listed: &BTreeSet<String>, recorded: &[&str]) -> bool {
     let mut names = recorded.iter().map(|it| base_name(it));
     names.any(|it| !it.starts_with("R__") && !listed.contains(it))

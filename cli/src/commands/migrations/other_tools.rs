@@ -13,7 +13,7 @@ use tidemark_protocol::dump::quoted;
 
 use super::ledger::Ledger;
 
-/// In older versions it has no names, but the SHA-256 of each file.
+/// Drizzle's table. In older versions it has no file names, only the SHA-256 of each file.
 const DRIZZLE: &str = "__drizzle_migrations";
 const ATLAS: &str = "atlas_schema_revisions";
 const FLYWAY: &str = "flyway_schema_history";
@@ -41,7 +41,7 @@ const TABLES: [(&str, &str, &str); 12] = [
 /// A table, a column that it may have, and SQL that needs that column.
 type ForColumn = (&'static str, &'static str, &'static str);
 
-/// The rows of migrations that have failed or were undone.
+/// Conditions that select the rows of migrations that failed or were undone.
 const NOT_APPLIED: [ForColumn; 8] = [
     (PRISMA, "finished_at", "finished_at IS NULL"),
     (PRISMA, "rolled_back_at", "rolled_back_at IS NOT NULL"),
@@ -53,7 +53,7 @@ const NOT_APPLIED: [ForColumn; 8] = [
     (GOOSE, "is_applied", "NOT is_applied"),
     (GOLANG_MIGRATE, "dirty", "dirty"),
 ];
-/// Those among them of which a part may have run.
+/// Conditions that select the rows of failed migrations, which may have run in part.
 const FAILED: [ForColumn; 5] = [
     (
         PRISMA,
@@ -69,7 +69,7 @@ const FAILED: [ForColumn; 5] = [
     (FLYWAY, "success", "NOT success"),
     (GOLANG_MIGRATE, "dirty", "dirty"),
 ];
-/// The name that a row's file had, as far as the row tells.
+/// Expressions that reconstruct a migration's file name from its row.
 const DESCRIPTIONS: [ForColumn; 4] = [
     (
         "_sqlx_migrations",
@@ -88,7 +88,7 @@ const DESCRIPTIONS: [ForColumn; 4] = [
         "'V' || version || '__' || name || '.sql'",
     ),
 ];
-/// The rows that also stand for all earlier versions: baselines, and the one row of golang-migrate.
+/// Conditions for rows that also cover all earlier versions: baselines, and the one row of golang-migrate.
 const COVERING: [ForColumn; 3] = [
     (ATLAS, "type", "type & 1"),
     (FLYWAY, "type", "type LIKE '%BASELINE'"),
@@ -109,7 +109,7 @@ struct Row {
     is_covering: i64,
     /// Flyway's name of the file, or one that is made of the version and the description.
     script: String,
-    /// Only Flyway's is read.
+    /// Flyway's checksum of the file. Empty for other tools.
     checksum: String,
 }
 
@@ -117,22 +117,23 @@ struct Row {
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) name: String,
-    /// Its entry in [`TABLES`].
+    /// The tool's default name for this table, as in [`TABLES`].
     usual_name: &'static str,
     rows: Vec<Row>,
-    /// It lists the present text of a file of the folder under any name, or a numbered one without a checksum, so it is certainly not about other files.
+    /// Whether the table certainly belongs to this folder: it has the checksum of a file here, or the name of a numbered one with no
+    /// checksum.
     pub(super) names_a_file: bool,
-    /// It is taken to be about the folder's files. Another module of the program may have a table of Flyway's too.
+    /// Whether the table is assumed to belong to this folder. Another module of the user's app may have its own Flyway table.
     pub(super) is_heeded: bool,
 }
 
-/// What another tool's table says of a file.
+/// The state of a file according to another tool's table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum State {
     Applied,
-    /// It may have run, or a part of it. This says what the table shows.
+    /// The file may have run, fully or in part. The text gives the evidence.
     InDoubt(String),
-    /// It never ran, was undone, or is repeatable and has changed.
+    /// The file never ran, was undone, or is repeatable and has changed.
     NotApplied,
 }
 
@@ -146,23 +147,23 @@ impl State {
     }
 }
 
-/// What another tool's table says of a folder.
+/// The states of a folder's migrations according to another tool's table.
 pub(super) struct Listed<'a> {
     pub(super) table: &'a str,
     /// The state of each migration, in their order.
     pub(super) states: Vec<State>,
 }
 
-/// Returns SQL that says whether the row `t` of the schema may be of another tool's table.
+/// Returns a SQL condition that is true if the row `t` of `sqlite_schema` may be another tool's table.
 pub(super) fn condition() -> String {
     let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
     format!("lower(t.name) IN ({names}) OR t.sql LIKE 'CREATE TABLE%installed_rank%script%'")
 }
 
-/// Reads the tables of other tools, also those of Flyway's that may be about other files.
+/// Reads the migration tables of other tools, including Flyway tables that may belong to other folders.
 pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec<Table>> {
     let files = folder.files()?;
-    // That of an empty file says nothing.
+    // Skip "0", the checksum of an empty file, which identifies nothing.
     let checksums = LazyLock::new(|| {
         let all = files.iter().map(|it| checksum(folder, it));
         BTreeSet::from_iter(all.filter(|it| it != "0"))
@@ -215,7 +216,7 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
     Ok(tables)
 }
 
-/// Returns the versions that Flyway has applied, as files. A version at which it was told to begin counts as one.
+/// Returns the versions that Flyway has applied, as file names. A baseline version counts as applied.
 pub(super) fn applied_by_flyway(tables: &[Table]) -> Vec<FileName> {
     let rows = tables
         .iter()
@@ -261,7 +262,7 @@ pub(super) fn listed<'a>(
 }
 
 impl Table {
-    /// If it is Flyway's, returns the numbered files that it lists as applied.
+    /// For a Flyway table, returns the numbered files that it lists as applied.
     pub(super) fn scripts(&self) -> impl Iterator<Item = &str> {
         let rows = self.rows.iter().filter(|row| {
             self.usual_name == FLYWAY && row.is_not_applied == 0 && !row.key.is_empty()
@@ -269,8 +270,8 @@ impl Table {
         rows.map(|row| base_name(&row.script))
     }
 
-    /// If it is Flyway's, returns all that it has run: also repeatable files and classes of Java. The version at which it was told to begin
-    /// stands for unknown files, unless it is 0 or covers some of `files`.
+    /// For a Flyway table, returns everything that Flyway has run, including repeatable files and Java classes. A baseline version is
+    /// included, standing for unknown files, unless it is 0 or covers some of `files`.
     pub(super) fn scripts_to_find(&self, files: &[FileName]) -> impl Iterator<Item = &str> {
         let is_known_beginning = move |row: &Row| {
             let version = split_version(&row.key, false).0;
@@ -304,7 +305,7 @@ impl Table {
         migrations: &[Member],
         recorded: &[&str],
     ) -> anyhow::Result<Listed<'_>> {
-        // What became of a file that we have recorded is our own table's matter.
+        // Count the files in our own table as known, even if they are gone: those are checked separately.
         let (rows, mut known) = (&self.rows, folder.files()?);
         known.extend(
             recorded
@@ -331,7 +332,7 @@ impl Table {
                          earlier_runs,
                          ..
                      }: &Member| {
-            // Our own record of a repeatable migration is newer.
+            // If we have run this repeatable migration, our table is newer than the other tool's.
             if !earlier_runs.is_empty() && !earlier_runs.contains(name) {
                 return State::NotApplied;
             }
@@ -363,7 +364,7 @@ impl Table {
             }
         };
         let mut states = Vec::from_iter(migrations.iter().map(state));
-        // A failure that no migration answers for puts the next one in doubt, until we have applied one ourselves.
+        // A failed row that matches no file puts the next migration in doubt, until we have applied one ourselves.
         let next = migrations
             .iter()
             .zip(&mut states)
@@ -396,7 +397,7 @@ impl Table {
             .map(|(_, row)| row)
     }
 
-    /// The newest row of a file decides.
+    /// Returns the state of a file according to its newest row.
     fn state(&self, folder: &Folder, file: &FileName) -> State {
         let covers = |row: &Row| {
             row.is_covering != 0
@@ -416,7 +417,7 @@ impl Table {
 }
 
 impl Row {
-    /// Whether it has the name of this file, and its checksum or none.
+    /// Whether this row has the file's name, and either its checksum or none.
     fn has_text_of(&self, folder: &Folder, file: &FileName) -> bool {
         base_name(&self.script) == base_name(&file.path) && self.has_checksum_of(folder, file)
     }
@@ -425,7 +426,8 @@ impl Row {
         self.checksum.is_empty() || self.checksum == checksum(folder, file)
     }
 
-    /// Flyway's files may have moved to another subfolder. After a merge, a file of another description may have its version.
+    /// Whether this row is about `file`. Subfolders are ignored, as Flyway's files may move. The description must match too, because
+    /// another file may get the version in a merge.
     fn is_of(&self, file: &FileName) -> bool {
         let described = FileName::of(&self.script)
             .filter(|it| matches!(it.kind, Kind::Flyway('V') | Kind::Plain));
@@ -434,7 +436,7 @@ impl Row {
             || base_name(&self.script) == base_name(&file.path)
     }
 
-    /// Returns the file that it names. Some tools record only a number.
+    /// Returns the file that this row names, or `None` if the tool records only a number.
     fn file(&self) -> Option<FileName> {
         let names = [&self.script, &self.key, &format!("{}.sql", self.key)];
         names

@@ -1,4 +1,4 @@
-//! Compares the folder with the database's record, to find what is pending and what the user must know of.
+//! Compares the folder with the migrations table, to find the pending migrations and what to warn about.
 
 use std::collections::BTreeSet;
 
@@ -19,20 +19,20 @@ use crate::terminal::note;
 pub(super) struct Plan {
     pub(super) folder: Folder,
     pub(super) layout: Layout,
-    /// It is `None` if the table does not exist yet.
+    /// The rows of the migrations table, or `None` if it does not exist yet.
     pub(super) entries: Option<Vec<Entry>>,
     pub(super) checksums: Checksums,
     pub(super) changed: Vec<ChangedFile>,
-    /// The applied files that differ only in the line ends inside strings. They stop nothing.
+    /// The applied files that differ only in the line endings inside strings. They do not block `apply`.
     pub(super) other_line_ends: Vec<ChangedFile>,
-    /// What another folder that uses the same table has to do with the records.
+    /// The recorded names that match files of another folder, which may use the same table.
     shared: Shared,
     other_tools: Vec<Table>,
     missing_files: Option<MissingFiles>,
 }
 
 impl Plan {
-    /// Reads both, and names each file that is left out, missing or changed.
+    /// Reads the folder and the migrations table, and reports each file that is left out, missing or changed.
     pub(super) async fn read(folder: Folder, ledger: &Ledger) -> anyhow::Result<Self> {
         folder.require()?;
         let entries = ledger.read().await?;
@@ -56,7 +56,7 @@ impl Plan {
         let differing = changed_files::find(&plan)?.into_iter();
         (plan.other_line_ends, plan.changed) =
             differing.partition::<Vec<_>, _>(|it| it.only_line_ends);
-        // The checksum of such a name may be that of the other folder's file, which has a refusal of its own.
+        // If two folders have the name, the checksum may be of the other folder's file. `refuse_clashes` reports that case.
         plan.changed
             .retain(|it| !plan.shared.clashes.contains_key(&it.recorded_as));
         for ChangedFile { path, .. } in &plan.changed {
@@ -145,7 +145,7 @@ impl Plan {
         entries.all(|entry| entry.name != migration.name)
     }
 
-    /// Returns the names under which the folder's migrations are recorded, as far as they are.
+    /// Returns the recorded names of the folder's applied migrations.
     pub(super) fn applied(&self) -> BTreeSet<&str> {
         let applied = self
             .layout
@@ -217,7 +217,7 @@ impl Plan {
         }
     }
 
-    /// Fails if a file of this folder or of the other can never run, because the other one has its name.
+    /// Fails if two folders that share the migrations table have a file of the same name, since only one can run.
     pub(super) fn refuse_clashes(&self) -> anyhow::Result<()> {
         if let Some((name, other)) = self.shared.clashes.first_key_value() {
             let entry = self.entries.iter().flatten().find(|it| it.name == *name);
@@ -242,7 +242,7 @@ impl Plan {
         let missing = self.missing().filter_map(FileName::of);
         let missing = Vec::from_iter(missing.filter(|old| old.kind != Kind::Down));
         let (mut suspects, edited) = (Vec::new(), changed_files::find_renamed(self)?);
-        // A baseline is known by its version, and all may have one description.
+        // Skip baselines: they are identified by version, and may all have the same description.
         let pending = self.pending().enumerate();
         for (index, Member { file, name, .. }) in pending.filter(|(_, it)| !it.is_out_of_reach) {
             let Some(old) = missing.iter().find(|old| old.may_have_become(file)) else {
@@ -254,7 +254,7 @@ impl Plan {
                 suspects.push(changed_files::describe_renamed(name, old) + ". ");
                 continue;
             }
-            // `baseline` would also record the pending migrations before this one. Of two suspects, one is new.
+            // Suggest `baseline` only for the first pending file, as it records earlier ones too, and only if no other file matches.
             let remedy = match (index, alike.count()) {
                 (0, 1) => format!("record it with `{}`", baseline(&file.path)),
                 _ => format!("change the name in the table {table}"),
@@ -271,7 +271,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns what another tool's table says of the migrations, once those in `also` are recorded too.
+    /// Returns the migrations' states according to another tool's table, as if those in `also` were recorded too.
     pub(super) fn listed_by_others(&self, also: &[&Member]) -> anyhow::Result<Option<Listed<'_>>> {
         let mut recorded = names(self.entries.as_deref());
         recorded.extend(also.iter().map(|it| &*it.name));

@@ -16,7 +16,7 @@ use crate::commands::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
 
-/// The branch's name has so many bytes of the database's.
+/// How many bytes of the database's name are kept in the branch's name.
 const NAME_BYTES_KEPT: usize = 100;
 
 /// What the migrations do to one table, index, view or trigger.
@@ -45,7 +45,7 @@ pub(super) async fn run(
     let database = &ledger.name;
     let mut changes = Vec::new();
     if !migrations.is_empty() {
-        // A token for `shop*` covers this name.
+        // Keep the database's name as the prefix, so that a token for a pattern such as `shop*` covers the branch.
         let stem = format!("{}-try", stem(database));
         let tried = on_branch(&stem, migrations, recorded, ledger, &args.target).await;
         changes =

@@ -4,9 +4,9 @@
 //! migrations, as other migrations and their undoing do, and together they must have changed nothing. The leader then restores only
 //! if the present state is still the newest.
 //!
-//! A restore can bring a record too, and with it any rows. So a transaction counts as the migration's own only if it had begun by the
-//! second that the record gives, and no earlier state has that record. An undo waits for that second to end, so that the next run of
-//! the file gets another record.
+//! A restore can also bring back the migration's row in that table, along with other data. So a transaction counts as the migration's
+//! own only if it had begun by the second in the row's `applied_at`, and no earlier state has that row. An undo waits for that second
+//! to end, so that the next run of the file gets a different row.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -22,13 +22,13 @@ use super::apply::{PLANS_MAX, keeps_changing};
 use super::ledger::{Entry, Ledger};
 use crate::terminal;
 
-/// The numbers of transactions to look through. Most databases need only the first, short list.
+/// How many transactions of the history to fetch, on the first and second attempt. The first usually suffices.
 const LOOKED_AT: [usize; 2] = [20, 1000];
 const WRITTEN_SINCE: &str = "it was written to after this migration, and an undo would lose that. Write a new migration instead";
 const NOT_IN_HISTORY: &str = "its history has no state from just before this migration. That is so if the migration was its first write, \
     is older than the history, or came with a template, a branch, a dump or a baseline. Write a new migration instead";
 
-/// Returns the name under which a file is recorded. The shell may have put the folder before it.
+/// Returns the name under which a file is recorded, without the folder that shell completion may have added.
 pub(super) fn recorded_name<'a>(folder: &Folder, file: &'a str) -> &'a str {
     let relative = Path::new(file).strip_prefix(&folder.path).ok();
     relative.and_then(Path::to_str).unwrap_or(file)
@@ -98,7 +98,7 @@ pub(super) async fn undo(ledger: &Ledger, name: &str) -> anyhow::Result<bool> {
             .await
         {
             Ok(_) => return Ok(true),
-            // The next round finds out what was written meanwhile.
+            // The database was written to meanwhile. Retry, which checks that write.
             Err(Error::Failed {
                 kind: FailureKind::BadRequest,
                 ..
@@ -119,7 +119,7 @@ async fn find_transaction(
         let records = ledger.read_at(Some(Past::Bookmark(state))).await;
         records.map(Option::unwrap_or_default)
     };
-    // Both kinds of time sort as text.
+    // Convert to the history's time format, so that the two can be compared as text.
     let second = record.applied_at.replacen(' ', "T", 1);
     for limit in LOOKED_AT {
         let query = HistoryQuery {
@@ -130,7 +130,7 @@ async fn find_transaction(
         let history = ledger.client.database_history(&ledger.uuid, query).await?;
         let (mut after, mut own, is_whole) =
             (records_at(present).await?, None, history.len() < limit);
-        // The first transaction of an undeleted database only repeats its former state. That of a copy has rows too.
+        // Skip a database's first transaction: after an undelete it repeats the old state, and in a copy it brings data too.
         for transaction in history
             .into_iter()
             .filter(|it| it.previous_bookmark.claimed().seq != Seq::ZERO)

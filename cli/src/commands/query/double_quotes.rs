@@ -1,4 +1,4 @@
-//! Tells a missing column from a string in double quotes. SQLite takes both for strings, which gives wrong rows without an error.
+//! Distinguishes a missing column from a string in double quotes. SQLite takes both for strings, which gives wrong rows without an error.
 //!
 //! A word is a missing column if another database has that column, or if the query would be pointless with a string in its place.
 
@@ -12,7 +12,7 @@ use crate::commands::matching::{Outcome, Outcomes};
 use crate::output::double_quoted_string;
 use crate::terminal::note;
 
-/// An answer names at most so many of the words that were taken for strings.
+/// A node reports at most this many double-quoted words that SQLite treated as strings.
 const REPORTED_MAX: usize = 10;
 
 /// Fails each database that lacks a column of the query, and warns of the other words that were taken for strings.
@@ -26,7 +26,7 @@ pub(super) fn fail_missing_columns(sql: &str, outcomes: &mut Outcomes<RawResult>
     };
     let mut columns = BTreeSet::new();
     for word in BTreeSet::from_iter(reports().flatten()) {
-        // A word that is not in the query is a view's.
+        // A reported word that is not in the query comes from a view's definition.
         let is_column_elsewhere = quoted.contains(word)
             && reports().any(|it| it.len() < REPORTED_MAX && !it.contains(word));
         if is_column_elsewhere || is_used_as_column(sql, word) {

@@ -1,4 +1,4 @@
-//! Asks SQLite whether a definition can run, what it returns, and how it finds its rows.
+//! Compiles a named statement with SQLite, to find its errors, its result columns and its full table scans.
 
 use tidemark_apps::{Definition, ValueType};
 use tidemark_protocol::ValueRef;
@@ -18,7 +18,7 @@ pub(super) struct Compiled {
 
 pub(super) struct Column {
     pub(super) name: String,
-    /// It is unknown for an expression.
+    /// The column's type, or `None` if unknown, as for an expression.
     pub(super) kind: Option<ValueType>,
     pub(super) may_be_null: bool,
 }
@@ -116,7 +116,7 @@ fn has_words(definition: &str, one: &str, next: &str) -> bool {
         .any(|(first, second)| first.is(one) && second.is(next))
 }
 
-/// The offset in SQLite's message is not one of the file.
+/// Strips the error code and the offset from SQLite's message. The offset is not relative to the file.
 fn without_codes(message: &str) -> &str {
     let message = message.split_once(": SQLITE_").map_or(message, |it| it.0);
     message
@@ -146,7 +146,7 @@ impl ResultSink for Columns {
 
     fn describe(&mut self, description: &Description<'_>) -> Result<(), AnswerLimit> {
         let columns = description.columns.iter().zip(&description.types);
-        // An outer join makes NULL of any column.
+        // Any column may be NULL, because of outer joins.
         let column = |(name, kind): (&&str, &Option<&str>)| Column {
             name: (*name).to_owned(),
             kind: kind.and_then(type_of),

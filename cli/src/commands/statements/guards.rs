@@ -12,7 +12,7 @@ use crate::terminal::note;
 #[derive(Debug, derive_more::Display)]
 #[display("{name}: `-- require: {word}` {flaw}")]
 pub(crate) struct FlawedGuard {
-    /// The name and the text of its definition.
+    /// The name and the source text of the named statement that has the guard.
     name: String,
     source: String,
     pub(super) line: usize,
@@ -54,12 +54,12 @@ impl FlawedGuard {
         Self::find(&Vec::from_iter(parsed.flatten()), None)
     }
 
-    /// The other flaws may be meant, so they only get a warning.
+    /// Whether the guard admits everybody. Other flaws may be intentional, so they only get a warning.
     pub(crate) fn is_error(&self) -> bool {
         self.flaw == GuardFlaw::AlwaysReturnsRow
     }
 
-    /// Fails if migrations that leave this guard would be the first to bring it into the database.
+    /// Fails if this guard admits everybody, unless the database already has the same statement.
     pub(crate) async fn refuse_if_new(&self, client: &Client, uuid: &str) -> anyhow::Result<()> {
         if !self.is_error() {
             return Ok(());

@@ -39,7 +39,7 @@ pub(super) struct NodeArgs {
 }
 
 impl NodeArgs {
-    /// Asks the saved nodes in turn, until one answers.
+    /// Sends a request to the given node, or to the saved nodes in turn until one responds.
     async fn ask<A>(
         &self,
         question: impl AsyncFn(&NodeClient) -> Result<A, NodeError>,
@@ -94,7 +94,7 @@ fn identify(text: &str) -> anyhow::Result<RevokedToken> {
     let claims = BASE64_URL_SAFE_NO_PAD.decode(claims).ok();
     let claims = claims.and_then(|claims| {
         let mut claims: serde_json::Map<_, _> = serde_json::from_slice(&claims).ok()?;
-        // A token can be revoked whatever its rights are.
+        // Skip the rights claim, so that a token can be revoked even if its rights do not parse.
         claims.remove("tidemark");
         serde_json::from_value::<Claims>(claims.into()).ok()
     });

@@ -1,4 +1,4 @@
-//! `tidemark export`: a database, or tables of it, as a file of one state.
+//! `tidemark export` writes a consistent snapshot of a database, or of some of its tables, to a file.
 
 use std::ffi::OsStr;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
@@ -22,13 +22,13 @@ use crate::progress::Progress;
 use crate::terminal::{self, note};
 
 const STDOUT: &str = "/dev/stdout";
-/// Endings of formats that an export does not write. Any other unknown ending gets SQL.
+/// File extensions of unsupported formats, which are refused. Any other unknown extension gets SQL.
 const OTHER_FORMATS: [&str; 31] = [
     "xlsx", "xls", "xlsm", "xlsb", "ods", "numbers", "parquet", "arrow", "feather", "avro", "orc",
     "duckdb", "mdb", "accdb", "dbf", "xml", "html", "htm", "md", "markdown", "yaml", "yml", "toml",
     "pdf", "docx", "psv", "geojson", "bson", "pkl", "sav", "dta",
 ];
-/// Endings of archives and compressions that an export does not write.
+/// File extensions of unsupported archive and compression formats.
 const OTHER_PACKINGS: [&str; 10] = [
     "zip", "tar", "tgz", "7z", "rar", "xz", "bz2", "lz4", "lzma", "br",
 ];
@@ -80,7 +80,7 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
-    /// As typed in the shell: a file, perhaps tables, and the options of `tidemark export`.
+    /// Parses the arguments of the shell's `.export`: a file, optional tables, and the options of `tidemark export`.
     pub(crate) fn parse_words(words: &[String]) -> Result<Self, clap::Error> {
         #[derive(Parser, Debug)]
         #[command(name = ".export", no_binary_name = true)]
@@ -105,7 +105,7 @@ impl Destination {
         })
     }
 
-    /// Fails if the file's name promises something that an export does not write.
+    /// Fails if the output file's extension names an unsupported format.
     fn check_name(&self) -> anyhow::Result<()> {
         let ending = self
             .output
@@ -150,14 +150,14 @@ impl Destination {
     }
 }
 
-/// Exports what is asked for.
+/// Runs `tidemark export`.
 pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     args.target.prefer(args.name);
     let endpoint = args.target.connect(false).await?;
     export_to(args.destination, &endpoint).await
 }
 
-/// Exports a database that was found.
+/// Exports the endpoint's database to a file or to standard output.
 pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow::Result<()> {
     args.check_name()?;
     let format = args.format();
@@ -299,7 +299,7 @@ fn deliver(made: &Path, output: Option<&Path>) -> anyhow::Result<()> {
         let mut out = terminal::stdout();
         let written = std::io::copy(&mut file, &mut out).and_then(|_| out.flush());
         return match written {
-            // The reader of the pipe has seen enough.
+            // A closed pipe (as with `| head`) is not an error.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
             written => Ok(written?),
         };
@@ -320,7 +320,7 @@ fn deliver(made: &Path, output: Option<&Path>) -> anyhow::Result<()> {
             .map(drop)
             .with_context(|| format!("write {}", output.display()));
     }
-    // The directory is the user's, and may be one that cannot be synced.
+    // Sync only the file: the user's directory may not support fsync.
     std::fs::File::open(made)?.sync_all()?;
     std::fs::rename(made, output).with_context(|| format!("write {}", output.display()))
 }

@@ -13,7 +13,7 @@ use super::{Endpoint, Target};
 use crate::progress::Progress;
 use crate::terminal::note;
 
-/// Has a row if the table `?1` is STRICT.
+/// A query that returns a row if the table `?1` is STRICT.
 const STRICT: &str = "SELECT 1 FROM pragma_table_list(?1) WHERE \"strict\"";
 
 /// What to import, and where to.
@@ -64,7 +64,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     outcome.map(drop)
 }
 
-/// Imports a file into a database that is there. Returns the bookmark of the state that has it.
+/// Imports a file into an existing database. Returns the bookmark after the import.
 pub(crate) async fn import_file(
     args: &Source,
     endpoint: &Endpoint,
@@ -96,7 +96,7 @@ async fn import_as(
         .bind(args.table())
         .all::<ColumnRow>();
     let mut known = match columns.await {
-        // A view that cannot run has the file's name. That matters only for rows, whose import then fails on the name.
+        // A broken view has the target table's name. That matters only for CSV and JSON, whose import then fails on the name.
         Err(error) if error.kind() == Some(FailureKind::Sql) => None,
         columns => Table::of(columns.context("read the schema")?.rows),
     };

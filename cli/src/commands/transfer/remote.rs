@@ -34,11 +34,11 @@ const ANSWER_WAIT: Duration = Duration::from_secs(60);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long an export waits for a leader before it takes a node's own copy: longer than an election.
 const OUTAGE_WAIT: Duration = Duration::from_secs(3);
-/// How long after its first try an import may be begun again. It may then run for ten minutes, and a node remembers the
-/// request id for fifteen: later than that it could count twice.
+/// How long after its first attempt an import may be restarted. It may then run for ten minutes, and a node keeps the request id for
+/// fifteen, so a later restart could be applied twice.
 const AGAIN_MAX: Duration = Duration::from_secs(4 * 60);
 const TOO_LATE: &str = "it is too late to try the import again";
-/// How often a file is sent whose upload breaks off.
+/// The maximum number of attempts to upload a file.
 const UPLOADS_MAX: u32 = 4;
 /// Pause before another try.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -65,7 +65,7 @@ pub(super) enum Wanted {
 #[error("no leader can be reached")]
 struct NoLeader;
 
-/// The node that took a file has gone, or no longer leads.
+/// The node that was receiving the upload is unreachable, or no longer the leader.
 #[derive(Debug, thiserror::Error)]
 #[error("the upload broke off: {0}")]
 struct BrokenOff(String);
@@ -80,10 +80,10 @@ pub(crate) struct Refused(pub(crate) String);
 #[error("whether it took effect is unknown (request {0})")]
 pub(crate) struct OutcomeUnknown(RequestId);
 
-/// The tries of one import.
+/// The state that all attempts of one import share.
 struct Tries {
     request: RequestId,
-    /// When the first of them was sent that may have started the import.
+    /// The send time of the first attempt that may have started the import.
     first: OnceLock<AttemptTime>,
 }
 
@@ -125,8 +125,8 @@ impl Remote {
         })
     }
 
-    /// Runs SQL as one transaction. Returns its bookmark. After any error but [`OutcomeUnknown`], nothing has changed. Warnings call
-    /// it `source`.
+    /// Runs SQL as one transaction. Returns its bookmark. After any error but [`OutcomeUnknown`], nothing has changed. Warnings are
+    /// labelled with `source`.
     pub(super) async fn import(
         &self,
         source: &str,
@@ -227,7 +227,7 @@ impl Remote {
         tries: &Tries,
     ) -> anyhow::Result<(JobReport, &NodeClient)> {
         ask(&self.nodes, None, |node| async move {
-            // A poll starts nothing, so it is never too late.
+            // A poll cannot start the import, so the time limit on restarts does not apply.
             let may_start = !matches!(request, ImportRequest::Poll { .. });
             let asked = AttemptTime::after(tries.first.get().copied().filter(|_| may_start))?;
             let answer = node.import(&self.database, request, tries.request).await;
@@ -378,7 +378,7 @@ async fn upload(node: &NodeClient, link: &str, script: &ScriptFile) -> anyhow::R
                 Err(BrokenOff(answer.to_string()).into())
             }
             Err(NodeError::Rejected(answer)) => bail!("it was refused: {answer}"),
-            // The outer causes quote the link, which is a secret.
+            // Keep only the root cause: the outer errors quote the upload link, which is a secret.
             Err(error @ NodeError::Unanswered(_)) => {
                 Err(BrokenOff(anyhow::Error::new(error).root_cause().to_string()).into())
             }

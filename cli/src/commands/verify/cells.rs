@@ -43,7 +43,7 @@ pub(super) async fn assign(
         }
         match leader(cell.id, map, access).await {
             Ok(leader) => {
-                // It may have been elected since it was first asked.
+                // Replace the node's old entry: it may have become the leader since the first request.
                 nodes.retain(|known| known.id() != leader.id());
                 nodes.push(leader);
             }
@@ -56,7 +56,7 @@ pub(super) async fn assign(
     Ok(left_out)
 }
 
-/// Asks the voters of a cell until one leads. The map does not know the leader of a cell that was slow to answer.
+/// Finds a cell's leader by trying its voters. The cluster map lacks the leader of a cell that was slow to respond.
 async fn leader(cell: CellId, map: &ClusterMap, access: &Access) -> anyhow::Result<Node> {
     let mut voters = Vec::from_iter(&map.nodes);
     voters.retain(|it| it.role == Role::Primary && it.cells == [cell]);

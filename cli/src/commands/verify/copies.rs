@@ -8,30 +8,30 @@ use tidemark_protocol::Position;
 /// What is known of one copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Copy {
-    /// The node does not know the database.
+    /// The node does not list the database.
     Missing,
     /// The node is a replica, and the database is not replicated, or not to its region.
     Elsewhere,
-    /// The node need not have it: it is of another cell, or a replica that holds only what is read there.
+    /// The node need not have a copy: it is in another cell, or is a replica that only fetches copies on demand.
     NotHeld,
-    /// The node does not answer from it.
+    /// The node reports that its copy is corrupt, and does not serve it.
     Damaged(String),
     /// The node reports this position, but its pages were not read.
     Claimed(Position),
-    /// Its pages were read.
+    /// The node has read the pages and recomputed their checksum.
     Verified(Verification),
     /// The pages could not be read.
     Unread(String),
 }
 
-/// What the copies of one database say together.
+/// The result of comparing the copies of one database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// All were read, all are at the same position, all hold what it says.
+    /// All copies were read, are at the same position, and match its checksum.
     Agree,
-    /// At least one is wrong. No waiting changes that.
+    /// At least one copy is corrupt or has diverged. Waiting will not fix that.
     Differ,
-    /// They may still come to agree.
+    /// Undecided: the copies may still come to agree.
     Open,
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn all_at_one_position(copies: &[Copy]) -> bool {
         })
 }
 
-/// Two copies at the same place in the same history, with different content.
+/// Whether two copies have the same epoch and sequence number, but different checksums.
 fn split(copies: &[Copy]) -> bool {
     let positions: Vec<Position> = copies.iter().filter_map(Copy::position).collect();
     positions.iter().enumerate().any(|(index, a)| {

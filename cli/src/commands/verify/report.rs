@@ -60,7 +60,7 @@ pub(super) fn print(seen: &Inspected) -> anyhow::Result<()> {
             "{word}: {path}, byte {offset}: found {found}; expected {expected}"
         )?;
     }
-    // The next start mends what is unfinished, so it is nothing to act on.
+    // Do not count unfinished writes: the node repairs them at its next start.
     let findings = seen.all().filter(|it| it.severity > Severity::Unfinished);
     writeln!(
         out,

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::access::Access;
 
-/// Pause before asking again.
+/// The delay before a retry.
 const AGAIN: Duration = Duration::from_millis(300);
 /// How long a member may take to accept a connection.
 const CONNECT_WAIT: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! What `tidemark voters status` says about regions: which losses the cell survives, and what is wrong.
+//! The part of `tidemark voters status` about regions: which region outages the cell survives, and warnings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,9 +8,9 @@ use tidemark_protocol::{NodeId, Region};
 
 use super::short;
 
-/// A measured round trip includes the work on its answer. So much is allowed for that, in milliseconds.
+/// The allowance for processing time in a measured round trip, in milliseconds.
 const ANSWER_MS: u64 = 5;
-/// Silence after which a voter counts as down.
+/// A voter counts as down after this long without a response.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 
 /// The lines below the table of members.
@@ -40,7 +40,7 @@ fn losses(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
     }
     let is_down = |voter: &CellMember| {
         let silent = voter.silent_ms.map(Duration::from_millis);
-        // Only the leader knows how far a voter is behind. To it, one that has never answered is down too.
+        // Only the leader's status has `behind`. In that status, a voter that has never responded counts as down too.
         let seen_by_leader = voters.iter().any(|voter| voter.behind.is_some());
         cell.leader != Some(voter.node)
             && silent.map_or(seen_by_leader, |silent| silent >= DOWN_AFTER)
@@ -98,7 +98,7 @@ fn distances(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
     pairs.into_iter().map(warning).collect()
 }
 
-/// Where the leader should be, if any voter says so.
+/// Returns a line about the preferred leader region (`lead-in`), if any voter sets it.
 fn lead_in(voters: &[&CellMember]) -> Option<String> {
     let wishes: BTreeSet<_> = voters
         .iter()
@@ -133,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    /// Voters 1, 2 and so on, as the first one sees them while it leads.
+    /// Returns the status of a cell with one voter per region, numbered from 1, as reported by the leader, voter 1.
     fn cell(regions: &[&str]) -> CellStatus {
         let voter = |(node, region): (u64, &&str)| CellMember {
             node: NodeId(node),

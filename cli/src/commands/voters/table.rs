@@ -8,10 +8,10 @@ use tidemark_protocol::cell::{CellMember, CellStatus};
 use super::{regions, short};
 use crate::output::{blank_table, fitted};
 
-/// A member's silence is shown once it has lasted for several heartbeats.
+/// The time since a member's last response is shown once it reaches this, which is several heartbeats.
 const SILENCE_SHOWN: Duration = Duration::from_secs(1);
 
-/// The members, one a line, and what concerns all of them.
+/// Formats a table of the cell's members, followed by the cell's state and warnings.
 pub(super) fn show(cell: &CellStatus, seen_by: NodeId, leading: bool) -> String {
     let mut table = blank_table();
     table.set_header(["node", "part", "region", "url", "behind", "last heard of"]);

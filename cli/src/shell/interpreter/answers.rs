@@ -13,7 +13,7 @@ use crate::shell::{mode, render, statement};
 use crate::terminal::{self, Out, note};
 
 impl Interpreter {
-    /// Writes the answer to these statements, which took `waited` to begin.
+    /// Prints the results of these statements. `waited` is the time until the response began.
     pub(super) async fn present(
         &mut self,
         statements: &[&str],
@@ -62,10 +62,10 @@ impl Interpreter {
         Ok(self.summarise(statements, answer.so_far(), &read, out)?)
     }
 
-    /// Writes a failure for programs that read what the shell writes.
+    /// With `--json`, prints an error as a JSON document.
     pub(super) fn write_json_failure(&self, error: &Error, out: &mut Out<'_>) {
         if self.form == Form::Json {
-            // The program fails anyway, for a better reason than a closed pipe.
+            // Ignore a write error, so that the caller reports the original one.
             let _ = writeln!(out, "{}", render::json_failure(error));
         }
     }

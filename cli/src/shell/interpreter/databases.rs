@@ -49,7 +49,7 @@ impl Interpreter {
     }
 
     pub(super) async fn open(&mut self, name: &str) -> anyhow::Result<()> {
-        // So that a wrong name shows now and not at the first query.
+        // Look the database up now, so that a wrong name fails here and not at the first query.
         let info = match self.client.describe_database(name).await {
             Err(error) if error.kind() == Some(FailureKind::NoDatabase) => {
                 let known = self.client.list_databases().await.unwrap_or_default();
@@ -104,7 +104,7 @@ impl Interpreter {
         Ok(())
     }
 
-    /// Makes a database out of the open one, as of a moment or as it is shown, and opens it.
+    /// Creates a branch of the open database, at `at` or else the state being read, and opens it.
     pub(super) async fn branch(&mut self, name: &str, at: Option<Moment>) -> anyhow::Result<()> {
         let source = self.opened()?.database.name();
         let at = match at {
@@ -112,7 +112,7 @@ impl Interpreter {
             None => self.past,
         };
         self.client.branch_database(source, name, at).await?;
-        // The branch did not exist at that moment.
+        // Return to the present: the new branch did not exist at the moment of `.at`.
         self.past = None;
         self.use_database(name);
         Ok(())
@@ -181,7 +181,7 @@ impl Interpreter {
         tokio::spawn(async move {
             let databases = client.list_databases().await.unwrap_or_default();
             let columns = match columns {
-                // One view that cannot run fails the query.
+                // A single broken view fails the query, so retry without views.
                 Some([with_views, without]) => match with_views.all::<Column>().await {
                     Err(_) => without.all::<Column>().await,
                     found => found,

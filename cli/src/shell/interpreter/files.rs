@@ -1,4 +1,4 @@
-//! Files in and out of the open database.
+//! The commands `.import`, `.export`, `.read` and `.dump`.
 
 use std::fs::File;
 use std::io::{self, BufReader, Write};
@@ -18,7 +18,7 @@ use crate::terminal::{Out, note};
 const TEXT_BYTES_MAX: u64 = 32 << 20;
 
 impl Interpreter {
-    /// Imports what these words say, as `tidemark import` does.
+    /// Runs `.import` with these arguments, like `tidemark import`.
     pub(super) async fn import(
         &mut self,
         words: &[String],
@@ -61,7 +61,7 @@ impl Interpreter {
         Ok(())
     }
 
-    /// Makes later reads see the import that led to this state.
+    /// Restarts the session at this bookmark, so that later reads see an import or a restore.
     pub(super) fn read_from(&mut self, bookmark: Option<String>) {
         let has_session = self
             .open
@@ -75,7 +75,7 @@ impl Interpreter {
         }
     }
 
-    /// Exports what these words say, as `tidemark export` does.
+    /// Runs `.export` with these arguments, like `tidemark export`.
     pub(super) async fn export(&self, words: &[String], out: &mut Out<'_>) -> anyhow::Result<()> {
         let Some(destination) = parsed_or_help(Destination::parse_words(words), out)? else {
             return Ok(());
@@ -120,7 +120,7 @@ impl Interpreter {
     }
 }
 
-/// The arguments of a command. `None`: its help was asked for, and is written.
+/// Returns the parsed arguments. For `--help`, prints the help and returns `None`.
 fn parsed_or_help<T>(
     parsed: Result<T, clap::Error>,
     out: &mut dyn Write,

@@ -66,7 +66,7 @@ impl Interpreter {
             primary_url,
             databases,
             replicas,
-            // `tidemark voters status` shows it.
+            // `tidemark voters status` shows the cell.
             cell: _,
         } = self.client.node_status().await?;
         writeln!(

@@ -1,4 +1,4 @@
-//! Loads the dumps that come as input, each whole or not at all.
+//! Loads SQL dumps in the shell's input, each atomically.
 
 use anyhow::Context as _;
 use tidemark_client::{Error, FailureKind, Meta};
@@ -67,7 +67,7 @@ impl Interpreter {
             return Err(error);
         };
         let message = refused.to_string();
-        // An import checks foreign keys at its end. A connection that has turned them off does not.
+        // Fall back to the connection: an import checks foreign keys at its end, even if the dump turns them off.
         let may_replay = dump.origin == Origin::Sqlite && !dump.writes_schema;
         if may_replay && message.contains("FOREIGN KEY constraint failed") {
             return self.replay(&mut dump, out).await;
@@ -89,7 +89,7 @@ impl Interpreter {
         if is_wrapped {
             self.queue.push(&["BEGIN"]);
         }
-        // The first line of sqlite3's has run already.
+        // Skip the first line of a sqlite3 dump, `PRAGMA foreign_keys=OFF`, which has run already.
         let first = usize::from(dump.origin == Origin::Sqlite);
         let replayed = async {
             let (mut count, mut bytes) = (0, 0);

@@ -4,8 +4,8 @@
 //! 2. [`Interpreter::run_queued`] sends the queue, in the requests that
 //!    [`StatementQueue`](crate::shell::statement_queue::StatementQueue) makes of it.
 //!
-//! A query that needs nothing of the connection goes by D1's route instead. That answer is several times shorter, and
-//! its rows can be written while they arrive. Queries of the past go that way too.
+//! A query that needs no connection state uses D1's API instead. That response is several times shorter, and its rows can be written
+//! while they arrive. Queries of the past go that way too.
 
 use std::time::Instant;
 
@@ -32,7 +32,7 @@ const LOST: &str = "the transaction is over, and no statement runs until you typ
 const FOR_IMPORT: &str = "give the whole dump to .import FILE";
 
 impl Interpreter {
-    /// Takes statements that were given together. [`Interpreter::run_queued`] runs those that have not run by then.
+    /// Queues statements that were entered together. Some may run at once; [`Interpreter::run_queued`] runs the rest.
     pub(crate) async fn take(&mut self, text: &str, out: &mut Out<'_>) -> anyhow::Result<()> {
         self.opened()?;
         if text.trim_end().rsplit('\n').next() == Some(dump::FAILED_END) {
@@ -64,7 +64,7 @@ impl Interpreter {
         Ok(())
     }
 
-    /// Runs the statements that wait, up to the first error. That drops the others.
+    /// Runs the queued statements. The first error discards the rest.
     pub(crate) async fn run_queued(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
         loop {
             let has_settings = self.open.as_ref().is_some_and(|open| open.has_settings);
@@ -77,7 +77,7 @@ impl Interpreter {
         }
     }
 
-    /// Runs all that waits at the end of the input. Fails if a question or a transaction is still open.
+    /// Runs what is still queued at the end of the input. Fails if a `.drop` is unconfirmed or a transaction is open.
     pub(crate) async fn end(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
         if let Some(super::Question::Drop(name)) = self.question.take() {
             bail!("{name} is still there: the input ends before its name was typed again");
@@ -116,7 +116,7 @@ impl Interpreter {
         } else if cause.is_some() {
             error.context("the transaction was rolled back")
         } else {
-            // As text, so that a closed pipe is not taken for a good end.
+            // Flatten the error to text, or the caller would treat a broken pipe as success.
             anyhow!("the transaction was rolled back: {error:#}")
         }
     }
@@ -126,7 +126,7 @@ impl Interpreter {
         if let Some(open) = &mut self.open
             && open.connection.state() != TransactionState::Autocommit
         {
-            // A node that does not hear of it rolls back by itself.
+            // Ignore errors: if the request is lost, the node rolls back by itself.
             let _ = open.connection.roll_back().await;
         }
     }
@@ -143,7 +143,7 @@ impl Interpreter {
         }
     }
 
-    /// Runs a query of the shell's own. It sees what the open transaction has changed.
+    /// Runs a query for a dot command. It sees the changes of the open transaction.
     pub(super) async fn run_internal(&mut self, query: Query) -> anyhow::Result<RawResult> {
         let request = self.client.new_request_id();
         let open = self.opened_mut()?;
@@ -156,7 +156,7 @@ impl Interpreter {
         result.context("the answer holds no result")
     }
 
-    /// Reads the past. It does not change, so a transaction needs nothing of the node.
+    /// Runs statements on a past state. That state is immutable, so BEGIN and COMMIT are handled locally.
     async fn read_past(
         &mut self,
         text: &str,
@@ -209,7 +209,7 @@ impl Interpreter {
         }
     }
 
-    /// Answers a statement that was meant for a lost transaction. Only its end is accepted.
+    /// Handles a statement after the transaction was lost. Only COMMIT or ROLLBACK ends that state.
     async fn end_lost(&mut self, kind: Kind, out: &mut Out<'_>) -> anyhow::Result<()> {
         if !matches!(kind, Kind::Commit | Kind::Rollback) {
             bail!("the statement did not run");
@@ -252,7 +252,7 @@ impl Interpreter {
         let done = answers.results.len();
         if commits_each {
             self.queue.record_duration(done, waited);
-            // The statement did not run for want of time or of a leader. A request of its own is tried again.
+            // After a timeout or overload in mid-batch, requeue the statements that did not run, so that they are retried.
             let passing = [FailureKind::Overloaded, FailureKind::Deadline].map(Some);
             if done > 0 && error.take_if(|it| passing.contains(&it.kind())).is_some() {
                 self.queue.put_back(steps.split_off(done));

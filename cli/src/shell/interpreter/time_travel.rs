@@ -10,7 +10,7 @@ use crate::progress::during;
 use crate::terminal::{Out, note};
 
 impl Interpreter {
-    /// Fixes the state of a moment, so that `5m ago` does not move on between two commands.
+    /// Resolves a moment to a fixed state, so that `5m ago` does not move on between two commands.
     pub(super) async fn pin(&self, moment: Moment) -> anyhow::Result<Past> {
         if let Some(past) = moment.as_past() {
             return Ok(past);
@@ -56,7 +56,7 @@ impl Interpreter {
         Ok(writeln!(out, "{}", preview_text(&differences))?)
     }
 
-    /// Previews a restore and asks the user. A script is not asked.
+    /// Previews a restore and prompts for confirmation. In a script, restores at once.
     pub(super) async fn ask_to_restore(
         &mut self,
         to: Option<Moment>,
@@ -71,7 +71,7 @@ impl Interpreter {
         }
         self.question = Some(Question::Restore(to));
         let previewed = self.preview(to, out).await;
-        // The user may have left the pager before the end of the preview.
+        // Keep the prompt after an I/O error, which may only mean that the user quit the pager early.
         if previewed
             .as_ref()
             .is_err_and(|error| !error.is::<std::io::Error>())
@@ -116,7 +116,7 @@ impl Interpreter {
     }
 }
 
-/// Writes a past state briefly.
+/// Formats a past state as a time or a short bookmark.
 pub(super) fn shown(past: Past) -> String {
     match past {
         Past::Time(_) => past.to_string(),

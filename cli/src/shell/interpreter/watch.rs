@@ -50,7 +50,7 @@ impl Interpreter {
                 Some(Ok(WatchEvent::Stale(reason))) => note!("the answer may be old: {reason}"),
                 Some(Err(error)) => {
                     self.write_json_failure(&error, out);
-                    // A query that never worked is a mistake. A later error may pass, as during a migration.
+                    // Stop if the query never worked. A later SQL error may be temporary, as during a migration.
                     if has_answered && error.kind() == Some(FailureKind::Sql) {
                         note!("error: {error}");
                     } else if every.is_none() && error.kind() == Some(FailureKind::BadRequest) {

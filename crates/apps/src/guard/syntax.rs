@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use tidemark_protocol::sql::{Token, tokens, unquoted};
 
-/// Parentheses may be nested so deeply.
+/// The maximum nesting depth of parentheses.
 const DEPTH_MAX: usize = 100;
 /// These words end a clause of a SELECT.
 const CLAUSES: [&str; 8] = [
@@ -20,7 +20,7 @@ const CLAUSES: [&str; 8] = [
 
 pub(super) enum Item<'t> {
     Token(Token<'t>),
-    /// What stands between two parentheses.
+    /// The items inside a pair of parentheses.
     Group(Vec<Item<'t>>),
 }
 
@@ -48,7 +48,7 @@ impl Item<'_> {
         matches!(self, Self::Token(it) if it.is_any(words))
     }
 
-    /// Whether it is this name, with or without quotes.
+    /// Whether this item is the identifier `name`, with or without quotes.
     pub(super) fn names(&self, name: &str) -> bool {
         matches!(self, Self::Token(it) if unquoted(it.text).eq_ignore_ascii_case(name))
     }

@@ -1,4 +1,4 @@
-//! Guards that cannot fail, beside sound ones that resemble them.
+//! Tests the detection of SQL guards that can never reject a call, and that similar valid guards are accepted.
 
 use super::GuardFlaw;
 use crate::parse_statements;

@@ -1,8 +1,7 @@
-//! The index of a block says which pages it has, and where unpacking can begin.
+//! The index of a block lists its pages, and the offsets at which decompression can start.
 //!
-//! It is a skippable zstd frame at the start of the packed bytes. So it is written, lost, copied and backed up with its
-//! block, and programs that do not know it read the block all the same. A block without a valid index is unpacked from its
-//! start.
+//! It is a skippable zstd frame at the start of the compressed bytes. So it is written, lost, copied and backed up with its block,
+//! and readers without index support can still read the block. A block without a valid index is decompressed from its start.
 
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
@@ -12,23 +11,23 @@ use tidemark_protocol::PageNo;
 
 use super::PAGES_MAX;
 
-/// zstd skips a frame that begins with this.
+/// The magic number of a skippable zstd frame.
 const MAGIC: u32 = 0x184D_2A50;
 const VERSION: u8 = 1;
-/// The magic and the length.
+/// The size of the magic and the length field.
 const PREFIX_BYTES: usize = 8;
 const CRC_BYTES: usize = 4;
-/// No index is longer: a run takes at most ten bytes, and frames are few.
+/// The size limit of an index. A range of page numbers takes at most ten bytes, and there are few frames.
 const BYTES_MAX: u64 = 11 * PAGES_MAX as u64;
 /// A frame ends after this many pages, but not between two versions of one page.
 const FRAME_PAGES: u32 = 256;
 
-/// A zstd frame that begins with a whole page.
+/// A zstd frame that begins with a full page, not a diff.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Frame {
-    /// The place of that page in the block's list of pages.
+    /// The index of the frame's first page in the block's page list.
     pub(super) first: u32,
-    /// Where the frame begins in the packed bytes.
+    /// The frame's offset in the block's compressed bytes.
     pub(super) offset: u32,
 }
 
@@ -37,7 +36,7 @@ pub(super) struct Frame {
 pub struct BlockIndex {
     /// The numbers of the block's pages, ascending.
     pub(super) runs: Vec<RangeInclusive<u32>>,
-    /// A small block lists no frame: its pages follow their list in one frame.
+    /// The frames that hold the pages. Empty for a small block, which has its page list and its pages in a single frame.
     pub(super) frames: Vec<Frame>,
 }
 
@@ -85,7 +84,7 @@ impl BlockIndex {
         [prefix.as_flattened(), &body].concat()
     }
 
-    /// Reads the start of a block's packed bytes. Returns `None` if no valid index of this version is there.
+    /// Reads the index at the start of a block's compressed bytes. Returns `None` if there is no valid index of this version.
     pub fn read(mut packed: impl Read) -> io::Result<Option<Self>> {
         let mut prefix = [0; PREFIX_BYTES];
         packed.read_exact(&mut prefix)?;
@@ -94,7 +93,7 @@ impl BlockIndex {
         if magic != MAGIC || u64::from(length) > BYTES_MAX {
             return Ok(None);
         }
-        // The length may be wrong, so only a usual one is allocated in advance.
+        // The length may be corrupt, so limit the preallocation.
         let mut body = Vec::with_capacity(super::BUFFER_BYTES.min(length as usize));
         packed.take(length.into()).read_to_end(&mut body)?;
         Ok(Self::decode(&body))

@@ -1,4 +1,4 @@
-//! Reads single pages of a block. Only the frames that have them are unpacked, so the block's CRC is not checked.
+//! Reads single pages of a block. Only the frames that have them are decompressed, so the block's CRC is not checked.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
@@ -11,24 +11,24 @@ use super::{Block, BlockError, BlockHeader, BlockIndex, unpacker};
 /// A page with its number.
 type Numbered<'p> = (PageNo, &'p [u8; PAGE_SIZE]);
 
-/// The wanted pages that a block has.
+/// Iterates over the requested pages that a block contains.
 #[derive(Debug)]
 pub(crate) struct BlockLookup<R> {
     block: Block<R>,
     packed: R,
-    /// Where the packed bytes begin.
+    /// The offset of the compressed bytes.
     begin: u64,
     length: u32,
     frames: Vec<Frame>,
-    /// The places of the wanted versions in the block's list of pages.
+    /// The indexes of the requested page versions in the block's page list.
     places: std::vec::IntoIter<usize>,
-    /// The place of the page that `block` gives next. It is `None` until a frame is chosen.
+    /// The index of the page that `block` returns next. It is `None` until a frame is chosen.
     next: Option<usize>,
 }
 
 impl<R: Read + Seek + Clone> BlockLookup<R> {
-    /// Looks for the newest versions up to the state `at`, in the block whose packed bytes begin at `begin`. Returns `None`
-    /// if its index has none of the pages.
+    /// Starts a lookup of the `wanted` pages as of the state `at`, in the block whose compressed bytes start at `begin`. Returns
+    /// `None` if the block's index lists none of the pages.
     pub(crate) fn begin(
         header: &BlockHeader,
         (mut packed, begin): (R, u64),
@@ -49,7 +49,7 @@ impl<R: Read + Seek + Clone> BlockLookup<R> {
         }
         packed.seek(SeekFrom::Start(begin))?;
         let (block, count, next) = match &index {
-            // The list of a huge transaction is long, and says no more than the index.
+            // For a single large transaction, skip the long page list: the index has the same information.
             Some(index) if header.count == 1 && !index.frames.is_empty() => {
                 let pages = index.pages().map(|page| (page, 0)).collect();
                 let block = Block::new(header, Vec::new(), pages, unpacker(packed.clone(), 0)?);

@@ -1,7 +1,7 @@
-//! The index of an image says where some of its frames begin.
+//! The index of an image lists the offsets of some of its frames.
 //!
-//! It follows the last frame, where programs that do not know it never read. No state depends on it: without a valid one, a
-//! reader goes from one frame's length to the next.
+//! It follows the last frame, so readers without index support ignore it. It is optional: without a valid index, a reader skips from
+//! frame to frame by their length fields.
 
 use std::io;
 
@@ -26,7 +26,7 @@ pub(super) fn encode(offsets: &[u64]) -> Vec<u8> {
     to
 }
 
-/// Reads the offsets of an image of so many pages. Returns none if it has no valid index.
+/// Reads the frame offsets of an image with `pages` pages. The result is empty if the image has no valid index.
 pub(super) fn read(file: &DiskFile, pages: u32) -> io::Result<Vec<u64>> {
     let count = (pages.saturating_sub(1) / STEP_PAGES) as usize;
     let length = MAGIC.len() + count * size_of::<u64>() + size_of::<u32>();

@@ -56,7 +56,7 @@ fn damaged_files_cost_states_and_never_change_one() {
             let mut turned = good.clone();
             turned[random.usize(0..good.len())] ^= 1 << random.u8(0..8);
             std::fs::write(path, &turned).unwrap();
-            // Only a segment that was just begun has nothing to lose.
+            // Only in a segment with nothing but a header may a flipped bit go unnoticed.
             let noticed =
                 sound(&model) < all || known(&model) < all || model.restore_test(seed, 0).is_err();
             assert!(
@@ -128,7 +128,7 @@ fn restore_test_finds_in_one_round_what_costs_a_state() {
     }
 }
 
-/// A loss of power takes any unsynced tail. The history continues from what is left, with what the log replays.
+/// A power loss may drop any unsynced tail. The history continues from what is left, and the log replays the rest.
 #[test]
 fn a_torn_end_is_continued() {
     for seed in 0..12 {
@@ -182,7 +182,7 @@ fn an_end_with_a_lost_sector_is_continued() {
     }
 }
 
-/// Any bytes under a header with the right checksums are read or refused, within bounds.
+/// Arbitrary bytes under a header with valid checksums are decoded or rejected, with bounded resources.
 #[test]
 fn any_packed_bytes_are_read_or_refused() {
     let mut model = Model::new(5);
@@ -204,7 +204,7 @@ fn any_packed_bytes_are_read_or_refused() {
             content.truncate(random.usize(0..content.len()));
         }
         for _ in 0..random.usize(1..4) {
-            // Most of it is pages, which may hold anything.
+            // Corrupt only the start: the rest is pages, in which any bytes are valid.
             let end = content.len().min(1200);
             if end > 0 {
                 content[random.usize(0..end)] = random.u8(..);

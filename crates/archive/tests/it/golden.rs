@@ -1,4 +1,4 @@
-//! Blocks that nodes wrote, of each kind: a table is made, a row inserted and updated. They are read for ever.
+//! Golden blocks of each kind, in which a table is created and a row inserted and updated. They must stay readable.
 
 use std::io::Cursor;
 

@@ -1,4 +1,4 @@
-//! What was kept comes back as it was, or is refused: never anything else.
+//! An archived state is either rebuilt exactly or fails with an error.
 #![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +16,7 @@ use tidemark_protocol::{Position, StateChecksum};
 
 use crate::model::{Model, PAGES};
 
-/// Every state has its pages again, however the history was written, rotated, interrupted and continued.
+/// Every state can be rebuilt, however the history was written, rotated, interrupted and continued.
 #[test]
 fn every_state_comes_back_with_its_pages() {
     for seed in 0..8 {
@@ -53,7 +53,7 @@ fn the_same_moment_names_the_same_state() {
     }
 }
 
-/// A gap is refused by its ends, and what lies on either side of it comes back.
+/// A state inside a gap fails with an error that names the gap's ends. States on either side can be rebuilt.
 #[test]
 fn a_gap_is_refused_and_names_its_ends() {
     let mut model = Model::new(2);

@@ -1,4 +1,4 @@
-//! A history takes what it lacks from others that were cut into blocks at other places.
+//! Merging fills a history's gaps from other histories, whose block boundaries differ.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ fn keep(model: &Model, directory: &DiskPath, transactions: Range<usize>) {
     }
 }
 
-/// Adds all that the sources have, and tests it. Returns what was lost.
+/// Merges `sources` into the history in `directory`, and verifies it. Returns an error for each loss.
 fn add(directory: &DiskPath, sources: &[&DiskPath]) -> Vec<ArchiveError> {
     let staging = TempDir::new().unwrap();
     let own = History::open(directory).unwrap();
@@ -72,7 +72,7 @@ fn missing_ranges_are_filled_wherever_they_end() {
         let home = TempDir::new().unwrap();
         let shift = usize::try_from(seed).unwrap();
         keep(&model, home.path(), 2 + shift..9);
-        // A database that nobody wrote to for a while.
+        // An empty segment, as an idle database leaves.
         keep(&model, home.path(), 11..11);
         keep(&model, home.path(), 13 + shift..19);
         assert!(add(home.path(), &[model.directory()]).is_empty());
@@ -110,7 +110,7 @@ fn another_line_is_not_joined() {
     assert_eq!(ends, [model.past[5].position]);
 }
 
-/// At stake: a time before a restore is refused, or gives an older state than the database had.
+/// A time before a restore must not be rejected needlessly, or resolve to an older state than the database had.
 #[test]
 fn time_before_a_restore_is_a_gap_only_if_the_history_lacks_the_restored_state() {
     let model = model(3);

@@ -1,4 +1,4 @@
-//! A database that remembers all of its states, beside the history of it.
+//! A model database that keeps all its states in memory, for comparison with its history on disk.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(crate) struct Model {
     random: fastrand::Rng,
     end: Appender,
     waiting: Vec<Transaction>,
-    /// These are all transactions, as the log has them.
+    /// All transactions, as in the Raft log.
     log: Vec<Transaction>,
     home: TempDir,
     directory: DiskPath,
@@ -80,7 +80,7 @@ impl Model {
         self.home.path().join("scratch")
     }
 
-    /// A few transactions, written together, and perhaps something that happens to the files in between.
+    /// Writes a few transactions together, and sometimes applies a random event to the history's files.
     pub(crate) fn step(&mut self) {
         for _ in 0..self.random.usize(1..5) {
             let transaction = self.change();
@@ -98,7 +98,7 @@ impl Model {
         }
     }
 
-    /// Continues after what is left, and replays the rest from the log.
+    /// Resumes appending at `end`, and replays the lost transactions from the log.
     pub(crate) fn continue_from(&mut self, end: Appender) {
         let left = end.last();
         self.end = end;
@@ -127,7 +127,7 @@ impl Model {
         assert_eq!(self.end.last(), self.past.last().unwrap().position);
     }
 
-    /// A transaction that is not kept.
+    /// Makes a transaction that is not written to the history. Returns its state.
     pub(crate) fn miss(&mut self) -> Past {
         self.change();
         self.past.pop().unwrap()
@@ -165,7 +165,7 @@ impl Model {
         image::write(self.directory(), &header, PAGES, page).unwrap();
     }
 
-    /// One transaction after which there are so many pages.
+    /// Writes one transaction that leaves the database with `count` pages.
     pub(crate) fn grow(&mut self, count: usize) {
         let transaction = self.change_to(count);
         self.waiting.push(transaction);
@@ -202,7 +202,7 @@ impl Model {
         for page in changed {
             builder.push(PageNo(u32::try_from(page).unwrap() + 1), &pages[page]);
         }
-        // Clocks jump.
+        // The clock sometimes jumps backwards.
         let proposed_at_ms = (before.clock_ms + self.random.u64(0..6)).saturating_sub(2);
         let next = Past {
             position: position(before.position.seq.0 + self.random.u64(1..3), &pages),
@@ -221,7 +221,7 @@ impl Model {
         builder.finish(header, b"answer").unwrap()
     }
 
-    /// Whether the history has this state as it was. The error says why it has not; a wrong state is a panic.
+    /// Rebuilds `past` from the history. Returns an error if that fails, and panics if the result is wrong.
     pub(crate) fn check(&self, history: &History, past: &Past) -> Result<(), ArchiveError> {
         let state = State::build(history, past.position, &self.scratch(), PAGES)?;
         assert_eq!(state.hashes().len(), past.pages.len());

@@ -1,4 +1,4 @@
-//! A few pages of a past state are those that the whole state has.
+//! Looking up single pages of a past state gives the same bytes as rebuilding the whole state.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ fn check_pages(model: &Model, past: &Past, wanted: impl IntoIterator<Item = u32>
     }
 }
 
-/// At stake: restoring one row reads as much as the database has.
+/// Restoring one row must not read the whole database.
 #[cfg(target_os = "linux")]
 #[test]
 fn one_page_costs_one_frame_of_a_huge_block_of_many_blocks_or_of_an_image() {
@@ -105,7 +105,7 @@ fn versions_of_pages_are_found_in_a_block_of_several_frames() {
     }
 }
 
-/// At stake: the histories of earlier versions have no indexes.
+/// Histories written by earlier versions have no indexes, and must stay readable.
 #[test]
 fn pages_are_found_in_blocks_and_images_without_a_valid_index() {
     let mut model = Model::new(3);

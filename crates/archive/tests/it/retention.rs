@@ -33,7 +33,7 @@ fn what_is_in_the_window_comes_back_after_each_removal() {
                 .restore_test(seed, horizon)
                 .expect("what is gone was let go");
             let history = History::open(model.directory()).unwrap();
-            // The newest state of before is still that of the moment at which the window begins.
+            // The last state before the retention window is still current when the window begins, so it must remain.
             let first = model.past.iter().rposition(|past| past.clock_ms <= horizon);
             for past in &model.past[first.unwrap()..] {
                 let checked = model.check(&history, past);
@@ -50,7 +50,7 @@ fn what_is_in_the_window_comes_back_after_each_removal() {
     }
 }
 
-/// At stake: the state that a branch begins with goes for its age, or keeps everything before it.
+/// A branch's initial state must neither expire, nor keep all older states from expiring.
 #[test]
 fn pinned_state_stays_and_older_ones_go() {
     let mut model = Model::new(5);
@@ -77,7 +77,7 @@ fn files_in(directory: &DiskPath) -> BTreeMap<DiskPath, Vec<u8>> {
         .collect()
 }
 
-/// At stake: a removal that is killed costs a state of the window, raises a false alarm, or leaves files for ever.
+/// A crash during removal must not lose a retained state, raise a false alarm, or leak files.
 #[test]
 fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
     let mut model = Model::new(5);
@@ -115,11 +115,11 @@ fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
         .keys()
         .filter(|path| !after.contains_key(*path))
         .collect();
-    // Images go first.
+    // Images are removed first.
     old.sort_by_key(|path| path.extension());
     assert!(old.len() >= 3 && after.len() > at_last.len(), "{old:?}");
 
-    // What lies there while the image is written, when it is in place, and before each removal.
+    // The files that a crash leaves: while the image is written, once it is in place, and before each removal.
     let with = |path: DiskPath, bytes: &[u8]| {
         let mut files = before.clone();
         files.insert(path, bytes.to_vec());
@@ -135,7 +135,7 @@ fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
         after.clone().into_iter().chain(left).collect()
     }));
     for (step, left) in kills.iter().enumerate() {
-        // The next start comes at once, or when more is due.
+        // The restart happens at once, or after more states have expired.
         for (due, expected) in [(horizon, &after), (newest, &at_last)] {
             std::fs::remove_dir_all(directory).unwrap();
             std::fs::create_dir(directory).unwrap();
@@ -157,7 +157,7 @@ fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
     }
 }
 
-/// The image that everything rests on is damaged: nothing goes.
+/// If the base image is corrupt, no file is removed.
 #[test]
 fn nothing_is_removed_that_cannot_be_verified() {
     let mut model = Model::new(3);

@@ -1,4 +1,4 @@
-//! At stake: damage that passes for a torn end gives an old state for the newest one.
+//! Corruption must not be mistaken for a torn tail, or an old state would be taken for the newest.
 
 use tidemark_archive::{Salvage, block, segment};
 use tidemark_host::DiskPath;

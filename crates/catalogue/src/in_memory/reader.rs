@@ -1,4 +1,4 @@
-//! Turns the rows of the catalogue into a [`Catalogue`], or into what is different from one read earlier.
+//! Parses the catalogue's rows into a [`Catalogue`], or into the changes since an earlier read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use crate::settings::{
 use crate::sql::{as_number, as_text};
 
 const READ_SETTINGS: &str = "SELECT key, value FROM settings";
-/// All settings but those of which each database may have one: `0` is the character after `/`.
+/// Selects all settings except the per-database prefixes. The ranges rely on `0` being the character after `/`.
 const READ_FEW_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'attributes/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'attributes0' AND key < 'ended/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'ended0' AND key < 'size_limit/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'size_limit0'";
 const READ_MEMBERS: &str = "SELECT node, incarnation, url, joined_at, left_at FROM members";
-/// The columns are not named, because a cluster of one cell lacks the last two.
+/// Selects all databases. It uses `*`, because a single-cell cluster lacks the last two columns.
 const READ_DATABASES: &str = "SELECT (SELECT value FROM settings WHERE key = 'size_limit/' || uuid), \
                               (SELECT value FROM settings WHERE key = 'attributes/' || uuid), * FROM databases";
 const READ_CHANGED: &str = "SELECT changes.uuid, (SELECT value FROM settings WHERE key = 'size_limit/' || changes.uuid), \
@@ -40,7 +40,7 @@ const READ_CHANGED: &str = "SELECT changes.uuid, (SELECT value FROM settings WHE
 /// The sink for [`CatalogueReader::statements`].
 #[derive(Debug, Default)]
 pub struct CatalogueReader {
-    /// Changes up to here are known.
+    /// The number of the last change that the caller already has. `None`: read everything.
     since: Option<u64>,
     statement: usize,
     row: Vec<Value>,
@@ -49,20 +49,19 @@ pub struct CatalogueReader {
     databases: Vec<Vec<Value>>,
 }
 
-/// What was read.
+/// The result of reading the catalogue.
 #[derive(Debug)]
 pub enum CatalogueReading {
-    /// All of it.
+    /// The whole catalogue.
     Whole(Catalogue),
-    /// What is different from the one that was known.
+    /// The changes since the previous read.
     Changes(CatalogueChanges),
-    /// Not all of those changes are on record any more: it has to be read whole.
+    /// The change log no longer has all changes since the previous read. The caller must read the whole catalogue.
     Lost,
 }
 
 impl CatalogueReader {
-    /// Reads what changed since the catalogue whose [`Catalogue::changes`] these are. It must be an earlier state of the
-    /// same history.
+    /// Reads only the changes after `changes`, the [`Catalogue::changes`] of an earlier state of the same catalogue.
     pub fn since(changes: u64) -> Self {
         Self {
             since: Some(changes),
@@ -70,7 +69,7 @@ impl CatalogueReader {
         }
     }
 
-    /// What to run.
+    /// Returns the queries whose rows this reader expects.
     pub fn statements(&self) -> [Statement; 3] {
         let (settings, databases, params) = match self.since {
             None => (READ_SETTINGS, READ_DATABASES, vec![]),
@@ -90,7 +89,7 @@ impl CatalogueReader {
         })
     }
 
-    /// What was read.
+    /// Parses the collected rows.
     pub fn finish(self) -> Result<CatalogueReading, CatalogueError> {
         let rest = rest(&self.settings, &self.members)?;
         let Some(since) = self.since else {
@@ -113,8 +112,8 @@ impl CatalogueReader {
 }
 
 impl Catalogue {
-    /// Returns as much of a catalogue as the reads of one database need: the key, its origin and the ends of its epochs. It
-    /// lists nothing.
+    /// Builds a minimal catalogue for reading one database: the bookmark key, the database's origin and its epoch ends. It lists no
+    /// databases.
     pub fn for_reads(
         bookmark_key: BookmarkKey,
         primary_region: Region,
@@ -218,7 +217,7 @@ fn clock_step(setting: &[Value]) -> Option<ClockStep> {
     }
 }
 
-/// A token that was called back, if the setting says so, and when it expires.
+/// Parses a `revoked/` setting into the token's id and expiry.
 fn revoked(setting: &[Value]) -> Option<(String, Option<u64>)> {
     let [key, expires] = setting else {
         return None;
@@ -231,7 +230,7 @@ fn revoked(setting: &[Value]) -> Option<(String, Option<u64>)> {
     Some((id, expires))
 }
 
-/// The generations of a database's embedded replicas, if the setting has them, by its name.
+/// Parses an `embedded/` setting into the database's name and the generations of its embedded replicas.
 fn embedded(setting: &[Value]) -> Option<(String, Generations)> {
     let [key, generations] = setting else {
         return None;
@@ -240,7 +239,7 @@ fn embedded(setting: &[Value]) -> Option<(String, Generations)> {
     Some((name, as_text(generations)?.parse().ok()?))
 }
 
-/// An undeleted database and what it was before, if the setting has that.
+/// Parses a `former/` setting into an undeleted database and its previous identity.
 fn former(setting: &[Value]) -> Option<(LocalId, Former)> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
@@ -256,7 +255,7 @@ fn former(setting: &[Value]) -> Option<(LocalId, Former)> {
     Some((database, former))
 }
 
-/// A branch and what it begins with, if the setting has that.
+/// Parses an `origin/` setting into a branch and its initial state.
 fn origin(setting: &[Value]) -> Option<(LocalId, Origin)> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
@@ -265,7 +264,7 @@ fn origin(setting: &[Value]) -> Option<(LocalId, Origin)> {
     Some((branch, Origin::parse(value)?))
 }
 
-/// Where an epoch of a database ended, if the setting has that.
+/// Parses an `ended/` setting, which records where a database's epoch ended.
 fn epoch_end(setting: &[Value]) -> Option<EpochEnd> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
@@ -273,7 +272,7 @@ fn epoch_end(setting: &[Value]) -> Option<EpochEnd> {
     EpochEnd::parse(key, value)
 }
 
-/// A member's incarnation and its region, if the setting has that.
+/// Parses a `region/` setting into a member's incarnation and region.
 fn region(setting: &[Value]) -> Option<(Incarnation, Region)> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
@@ -285,7 +284,7 @@ fn listed(row: &[Value]) -> Result<CatalogueEntry, CatalogueError> {
     entry(row).ok_or_else(|| bad_row(row))
 }
 
-/// A database that changed, and its row if it has one.
+/// Parses a row of the change log into the database's id and its entry, which is `None` after a deletion.
 fn changed(row: &[Value]) -> Result<(LocalId, Option<Arc<CatalogueEntry>>), CatalogueError> {
     let (id, row) = row.split_first().ok_or_else(|| bad_row(row))?;
     let id: Option<LocalId> = as_text(id).and_then(|id| id.parse().ok());

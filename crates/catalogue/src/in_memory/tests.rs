@@ -1,4 +1,4 @@
-//! A catalogue that takes changes is the one that is read whole.
+//! A catalogue that is updated incrementally must equal one that is read in full.
 
 #![allow(clippy::unwrap_used)]
 
@@ -14,7 +14,7 @@ fn id(n: u8) -> LocalId {
     LocalId::from_bytes([n; 16])
 }
 
-/// The size limit, the attributes and the row of `databases`, for the one that `n` names.
+/// The size limit, the attributes and the row of `databases`, for database `n`.
 fn row(n: u8, name: &str) -> Vec<Value> {
     let texts = [&id(n).to_string(), name, "2026-01-01T00:00:00.000Z"];
     let texts = texts.map(|text| Value::Text(text.to_owned()));
@@ -23,7 +23,7 @@ fn row(n: u8, name: &str) -> Vec<Value> {
     settings.into_iter().chain(texts).chain(rest).collect()
 }
 
-/// A row of those that changed: listed under that name, or no more.
+/// A row of the list of changes: database `n` now has `name`, or is deleted if that is `None`.
 fn changed(n: u8, name: Option<&str>) -> Vec<Value> {
     let rest = name.map_or_else(|| vec![Value::Null; 8], |name| row(n, name));
     let id = Value::Text(id(n).to_string());
@@ -104,7 +104,7 @@ fn name_of_a_deleted_database_goes_to_the_next_that_has_it() {
         vec![changed(1, None), changed(2, Some("name"))],
         vec![row(2, "name")],
     );
-    // Each row says what holds in the end, whichever change it stands for.
+    // Each row has the database's final state, whichever change it belongs to.
     check(
         vec![],
         vec![
@@ -122,7 +122,7 @@ fn name_of_a_deleted_database_goes_to_the_next_that_has_it() {
     );
 }
 
-/// What is at stake: a branch is seen empty, or half of it.
+/// A branch must not be visible while it is empty or half copied.
 #[test]
 fn database_without_its_content_is_held_and_not_found() {
     let hidden = CatalogueEntry::unfinished_name(id(1), "branch");

@@ -11,7 +11,7 @@ use crate::settings::FENCED;
 use crate::sql::{integer, json, statement, text};
 use crate::tables::{Tables, read_json};
 
-/// One query, so that a database that is moving shows in exactly one state.
+/// Reads the periods that databases spent in this cell. A single query, so a moving database shows in exactly one state.
 const STAYS: &str = "\
 WITH asked(uuid) AS (SELECT value FROM json_each(?1)),
 ids(uuid, local) AS (SELECT uuid, uuid FROM asked
@@ -39,17 +39,17 @@ pub struct Stay {
     pub uuid: DatabaseId,
     pub local: LocalId,
     pub name: String,
-    /// It orders the stays of a database.
+    /// The database's move count, which orders its stays.
     pub moves: u32,
     pub content: Content,
     pub from: Option<Neighbour>,
-    /// Without it, the cell owns the database or has deleted it.
+    /// Where the database moved next. `None` if the cell owns the database or has deleted it.
     pub to: Option<Neighbour>,
-    /// The state that the recovery brought back, while the cell waits to rejoin.
+    /// The position that the recovery restored. Set only while the cell waits to rejoin.
     pub recovered_at: Option<Position>,
 }
 
-/// What the cell still has.
+/// Whether a cell still has a database's copy, only its history, or nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Content {
@@ -58,7 +58,7 @@ pub enum Content {
     Gone,
 }
 
-/// The stay at the other end of a move, and the state in which the database moved.
+/// The cell and local id at the other end of a move, and the position at which the database moved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Neighbour {
     pub cell: CellId,
@@ -132,7 +132,7 @@ pub async fn stays(
     read_json(tables, LocalId::CATALOGUE, query).await
 }
 
-/// The move that brought the database here keeps its number for the time after a deletion.
+/// Raises a database's move count. Also updates the move that brought it here, whose row outlives a deletion.
 pub fn raise(stay: &Stay, moves: u32) -> [Statement; 2] {
     [
         "UPDATE databases SET moves = ?1 WHERE uuid = ?2 AND moves = ?3",
@@ -141,7 +141,7 @@ pub fn raise(stay: &Stay, moves: u32) -> [Statement; 2] {
     .map(|sql| statement(sql, [moves.into(), text(stay.local), stay.moves.into()]))
 }
 
-/// Records the decision that the cell has forgotten, so that requests and reads of the past find their way.
+/// Records a handover that the recovered cell lost, so that requests and history reads reach the right cell.
 pub fn give(stay: &Stay, to: Neighbour, now_ms: u64) -> Vec<Statement> {
     let hidden = Hidden::Given(to.cell).name(stay.local, &stay.name);
     let note = "INSERT OR REPLACE INTO moves(target, source, uuid, name, number, cell, state, position, at_ms) \
@@ -193,7 +193,7 @@ fn target(stay: &Stay) -> Value {
 
 /// Returns the statements that end all moves of the cell `own`, which becomes the home of a rehearsal.
 pub fn end_for_rehearsal(own: CellId) -> [Statement; 3] {
-    // The living home gets this cell's former number, so that no move seems to be from here to here.
+    // This cell becomes cell 0. Give the live home cell its former id, so that no move has the same source and target.
     let renumber = "UPDATE moves SET cell = ? WHERE cell = 0";
     [
         statement(DROP_ARRIVING, []),

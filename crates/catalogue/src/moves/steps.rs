@@ -18,12 +18,12 @@ use crate::sql::{integer, statement, text};
 /// How many databases of a cell may wait for their move.
 pub const LEAVING_MAX: u64 = 256;
 pub const DELETED: &str = "the database was deleted";
-/// How long the row of an attempt stays at least. No message is as late as that.
+/// The minimum time for which an attempt's row is kept. No message is delayed that long.
 pub const KEPT_MS: u64 = 24 * 3600 * 1000;
-/// How long that of a failed attempt stays. `tidemark db follow` waits a week after it, and a backup needs it to remove the copy.
+/// How long a failed attempt's row is kept. `tidemark db follow` waits a week after it; a backup needs it to drop the copy.
 const FAILED_KEPT_MS: u64 = 8 * KEPT_MS;
 
-/// What the source's catalogue has about a database, and the offer may have lacked.
+/// A database's metadata from the source's catalogue at the handover. The offer may have lacked some of it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Belongings {
     pub replicated: bool,
@@ -32,14 +32,14 @@ pub struct Belongings {
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
     pub epoch_ends: Vec<EpochEnd>,
-    /// Those of its embedded replicas. The source issues none after the decision.
+    /// The generations issued to the database's embedded replicas. The source issues none after the handover.
     pub generations: Option<GenerationRange>,
-    /// The first answers that concern its name. The source adds none after the decision.
+    /// The answers stored for retries under the database's name. The source adds none after the handover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub answers: Vec<AnswerRow>,
 }
 
-/// Step 1 at the source. It does nothing if the database is gone or leaving, or too many others are leaving.
+/// Records a new move at the source (step 1). Does nothing if the database is gone or leaving, or too many are leaving.
 pub fn leave(attempt: LocalId, to: CellId, entry: &CatalogueEntry, now_ms: u64) -> Vec<Statement> {
     let condition = format!(
         "EXISTS (SELECT 1 FROM databases WHERE uuid = ?2 AND name = ?4) \
@@ -48,7 +48,7 @@ pub fn leave(attempt: LocalId, to: CellId, entry: &CatalogueEntry, now_ms: u64) 
     vec![insert("leaving", &condition, attempt, to, entry, now_ms)]
 }
 
-/// Step 1 at the target. `entry` is the source's.
+/// Records an offered move and its hidden copy at the target (step 1). `entry` is from the source's catalogue.
 pub fn accept(
     attempt: LocalId,
     from: CellId,
@@ -102,7 +102,7 @@ fn insert(
     statement(&sql, row)
 }
 
-/// Step 4. The attempt is decided afterwards: it is refused if the database has lost its name.
+/// Hides the database at the source and marks the move as given (step 4), or refuses it if the database lost its name.
 pub fn give(row: &MoveRow, at: Position, now_ms: u64) -> Vec<Statement> {
     let hidden = text(Hidden::Given(row.cell).name(row.source, &row.name));
     let hide = "UPDATE databases SET name = ? \
@@ -120,7 +120,7 @@ pub fn give(row: &MoveRow, at: Position, now_ms: u64) -> Vec<Statement> {
     statements
 }
 
-/// Step 6.
+/// Makes the target's copy visible under its name, with the source's metadata (step 6).
 pub fn open(
     row: &MoveRow,
     at: Position,
@@ -161,8 +161,8 @@ pub fn open(
     statements
 }
 
-/// Step 7 at the source. The target may have opened at a later state than the row has: the log can commit a write whose
-/// outcome the writer had given up as unknown.
+/// Deletes the source's hidden copy (step 7). The target may have opened at a later position than the row has, because a write with
+/// an unknown outcome can still commit.
 pub fn delete_given(row: &MoveRow, opened: Position) -> Vec<Statement> {
     let hidden = Hidden::Given(row.cell).name(row.source, &row.name);
     let is_given = "EXISTS (SELECT 1 FROM moves WHERE target = ? AND state = 'given')";
@@ -178,13 +178,13 @@ pub fn delete_given(row: &MoveRow, opened: Position) -> Vec<Statement> {
     ]
 }
 
-/// Step 7 at the target.
+/// Marks the move as done at the target (step 7).
 pub fn done(attempt: LocalId) -> Vec<Statement> {
     let sql = "UPDATE moves SET state = 'done' WHERE target = ? AND state = 'open'";
     vec![statement(sql, [text(attempt)])]
 }
 
-/// Forgets old attempts. One that succeeded stays while this cell has the database or its history.
+/// Deletes the rows of old attempts. A successful move's row stays while this cell has the database or its history.
 pub fn expire(has_deletions: bool, now_ms: u64) -> Vec<Statement> {
     let local = "iif(state = 'given', source, target)";
     let mut has_history =

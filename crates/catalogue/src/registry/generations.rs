@@ -25,7 +25,7 @@ ON CONFLICT(name) DO UPDATE SET first = excluded.first, newest = excluded.newest
 /// The generations that were issued for a name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct GenerationRange {
-    /// This is `None` if the cell was restored since. It may have lost newer ones, so a new range must begin.
+    /// `None` if the cell was restored since. The cell may have lost newer generations, so a new range must begin.
     pub first: Option<u32>,
     pub newest: u32,
 }

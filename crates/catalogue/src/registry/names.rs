@@ -35,11 +35,12 @@ CREATE INDEX IF NOT EXISTS names_to_forget ON names(forget_ms) WHERE forget_ms I
 const HOLDS: &str = "forget_ms IS NULL";
 const ROW: &str = "json_object('state', state, 'cell', cell, 'entry', json(entry), \
                    'created_by', created_by, 'deleted_by', deleted_by)";
-/// The rows that keep the request ?2 from the name ?1: the holder, and a deleted database that the request created.
+/// The rows that block request ?2 from claiming name ?1: its holder, and a deleted database that the request created.
 const RIVALS: &str =
     "FROM names WHERE name = ?1 AND (forget_ms IS NULL OR (state = 'deleted' AND created_by = ?2))";
 
-/// A deletion also replaces a withdrawn row: a restored cell lost that database, and the cell before it has the history.
+/// Upserts notices. A deletion also replaces a withdrawn row: a restored cell lost that database, and the database's previous cell
+/// has the history.
 const TAKE_NOTICES: &str = "\
 INSERT INTO names(uuid, name, state, cell, moves, epoch, change, entry, deleted_by, forget_ms)
 SELECT value ->> '$.entry.uuid', value ->> '$.entry.name', value ->> 'state', ?2, value ->> '$.entry.moves', ?3,
@@ -50,7 +51,7 @@ ON CONFLICT(uuid) DO UPDATE SET name = excluded.name, state = excluded.state, ce
   deleted_by = coalesce(excluded.deleted_by, deleted_by), forget_ms = excluded.forget_ms
 WHERE (excluded.moves, excluded.epoch, excluded.change) > (moves, epoch, change)
   OR (state, excluded.state) = ('withdrawn', 'deleted')";
-/// The newest expired rows stay, in case the clock has jumped.
+/// Deletes expired rows except the newest, in case the clock has jumped.
 const FORGET: &str = "DELETE FROM names WHERE rowid IN \
     (SELECT rowid FROM names WHERE forget_ms < ? ORDER BY forget_ms DESC LIMIT 1000 OFFSET 1000)";
 const SWEEP: &str = "\
@@ -61,7 +62,7 @@ const REGISTERED: &str = "SELECT json_object('uuid', uuid, 'name', name, 'state'
 
 /// The most names in one answer about a prefix.
 const PAGE: usize = 1000;
-/// How much longer than its history a row without a name stays.
+/// How long a deleted or withdrawn row is kept beyond the retention of its database's history.
 const MARGIN_MS: u64 = 24 * 3600 * 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -74,33 +75,33 @@ pub enum NameState {
     Withdrawn,
 }
 
-/// What has become of one database.
+/// A cell's notification to the home cell of one database's current state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Notice {
     pub entry: CatalogueEntry,
     pub state: NameState,
-    /// A change of the cell's catalogue after which it was so.
+    /// The change number of the cell's catalogue at which this state held.
     pub change: u64,
     pub deleted_by: Option<RequestId>,
-    /// Only the notice of a deletion has these.
+    /// Set only in the notice of a deletion.
     pub generations: Option<GenerationRange>,
 }
 
-/// A cell asks for the name of an unfinished database.
+/// A cell's request to reserve the name of a database that it is creating.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Claim {
-    /// The entry as it will be.
+    /// The catalogue entry as it will be once the database is named.
     pub entry: CatalogueEntry,
-    /// A change of the cell's catalogue after which the database was unfinished.
+    /// A change number of the cell's catalogue at which the database was still unfinished.
     pub change: u64,
     pub request: Option<RequestId>,
 }
 
-/// A cell has told all that it had after a change. Its older rows are of databases that it lacks.
+/// Sent after a cell has resent all its databases as of `change`. The registry then withdraws the cell's older rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sweep {
     pub change: u64,
-    /// The databases whose notice is yet to come. The row of each stays if it has fewer moves than the number.
+    /// Databases whose notice is still pending, each with a move count. A row with fewer moves is kept.
     pub except: Vec<(DatabaseId, u32)>,
 }
 
@@ -124,7 +125,7 @@ pub struct Registered {
 }
 
 impl Registry<'_> {
-    /// Enters a claim if it can. [`Self::rival`] then shows who has the name.
+    /// Inserts a claim unless it conflicts. [`Self::rival`] then shows which database has the name.
     pub async fn claim(
         self,
         term: Term,
@@ -147,7 +148,7 @@ impl Registry<'_> {
         self.write(term, vec![statement(&sql, row)]).await
     }
 
-    /// Takes the notices of a cell that keeps history for `history_ms`.
+    /// Applies the notices of a cell that keeps history for `history_ms`.
     pub async fn take(
         self,
         term: Term,
@@ -211,7 +212,7 @@ impl Registry<'_> {
         Ok(self.one::<u8, 2>(sql, params).await?.is_some())
     }
 
-    /// Returns the cell of a database. If a restore has left two of one name, the younger one counts.
+    /// Returns the cell of a database. If a restore has left two with the same name, the newer one wins.
     pub async fn cell_of(self, name_or_id: &str) -> Result<Option<CellId>, Failure> {
         let uuid = name_or_id.parse::<DatabaseId>().ok().map(text);
         let sql = format!(
@@ -246,7 +247,7 @@ impl Registry<'_> {
         self.all(&sql, []).await
     }
 
-    /// Returns the databases that have a name, the youngest first.
+    /// Returns the databases that have this name, newest first.
     pub async fn holders(self, name: &str) -> Result<Vec<Registered>, Failure> {
         let sql = format!(
             "{REGISTERED} WHERE name = ? AND forget_ms IS NULL ORDER BY entry ->> 'created_at' DESC"

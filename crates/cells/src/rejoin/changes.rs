@@ -1,4 +1,4 @@
-//! Steps 4 and 5 at each cell: the writes to its catalogue. Each checks the state that it changes.
+//! The catalogue writes that each cell makes in rejoin steps 4 and 5. Each checks the state that it changes.
 
 use tidemark_catalogue::databases;
 use tidemark_catalogue::moves::recovery::{self, Stay};

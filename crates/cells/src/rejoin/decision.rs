@@ -1,8 +1,8 @@
-//! Decides what becomes of one database, from its stays in all cells. The last stay counts:
+//! Decides what becomes of one database, from its *stays*: the periods that it spent in each cell. The last stay decides:
 //!
 //! | its cell | result |
 //! |---|---|
-//! | owns the database, or has deleted it | it stays so |
+//! | owns the database, or has deleted it | nothing changes |
 //! | gave it away, and neither cell was recovered | the move continues |
 //! | gave it away and still has the copy | it takes the database back: the target never opened it, or has lost it |
 //! | gave it to a recovered cell, and has only its history | it can be undeleted there |
@@ -10,7 +10,7 @@
 //!
 //! A target that has lost the stay in an earlier recovery counts like a recovered one.
 //!
-//! Recovered cells give up the copies of earlier stays. The actions are ordered so that the same stay counts after any of them.
+//! Recovered cells give up the copies of earlier stays. The actions are ordered so that a retry after any of them picks the same stay.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub(super) struct Decision {
     pub(super) report: Vec<String>,
 }
 
-/// Returns the stays that have begun, since their source has deleted its copy, and that no cell has on record.
+/// Returns the target ids of completed moves (the source has deleted its copy) of which no cell has a record.
 pub(super) fn vanished(stays: &[Stay]) -> BTreeSet<LocalId> {
     let known = BTreeSet::from_iter(stays.iter().map(|it| it.local));
     let given = stays.iter().filter(|it| it.content != Content::Held);
@@ -47,7 +47,7 @@ pub(super) fn decide(
     let forgot = |cell: CellId| recovered.contains(&cell);
     let is_touched = |stay: &Stay| forgot(stay.cell) || stay.to.is_some_and(|to| forgot(to.cell));
     let is_owned = |stay: &Stay| stay.content == Content::Held && stay.to.is_none();
-    // Whatever an old backup says, a database that is being served stays where it is.
+    // A database that a live cell serves remains there, whatever an old backup contains.
     stays.sort_by_key(|it| {
         Reverse((
             is_owned(it) && !forgot(it.cell),
@@ -59,7 +59,7 @@ pub(super) fn decide(
     let state = registered.map(|row| row.state);
     let was_deleted = state == Some(NameState::Deleted);
     let holds_name = matches!(state, Some(NameState::Claimed | NameState::Named));
-    // The registry also knows of moves by way of a cell that was removed since.
+    // The registry's move count also includes moves through a cell that has since been removed.
     let is_outrun = |stay: &Stay| {
         registered.is_some_and(|row| holds_name && forgot(row.cell) && row.moves > stay.moves)
     };
@@ -148,7 +148,7 @@ pub(super) fn decide(
     decision.actions.extend(undone);
 
     for stay in earlier {
-        // Two stays of living cells can both look owned, because the cells answered at different times.
+        // Skip live cells: two of them can both appear to own the database, because they answered at different times.
         if stay.content != Content::Held || !is_touched(stay) {
             continue;
         }

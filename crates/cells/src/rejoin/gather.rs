@@ -1,4 +1,4 @@
-//! Step 1: the home finds all cells, and corrects its list of them.
+//! Rejoin step 1: the home cell finds all cells, and corrects its list of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,9 @@ use crate::operations::Operations;
 use crate::steps::{Description, Step};
 
 impl Operations {
-    /// Catches a backup that was recovered beside its living cell. It cannot see a cell that is only cut off.
+    /// Fails if the cell's original voters still answer. Cannot detect voters that are only partitioned.
     ///
-    /// Old voters that are only paused stay silent for so long that they ask the other cells before they serve again.
+    /// Paused voters that miss this timeout notice their pause, and check with the other cells before they serve again.
     pub(super) async fn check_is_lost(&self, cell: CellId, epoch: Epoch) -> Result<(), Failure> {
         match self
             .send::<Description>(cell, Step::Describe, PAUSE_NOTICED)
@@ -38,7 +38,7 @@ impl Operations {
         named: BTreeSet<CellId>,
     ) -> Result<BTreeMap<CellId, Description>, Failure> {
         let cluster = &self.cluster;
-        // Replicas, which may be all that was left of the home, lack the registry.
+        // Create the registry if missing: the home cell may have been recovered from replicas, which lack it.
         cluster.registry().create(term).await?;
         let mut wanted = named.clone();
         wanted.extend(cluster.registry().cells().await?);
@@ -72,7 +72,7 @@ impl Operations {
                     .directory
                     .seed(*cell, voters.map(|it| it.url.clone()).collect());
             }
-            // A cell that answers may know where a silent one is, or that it was removed.
+            // A cell that responds may have the URL of an unreachable cell, or a record of its removal.
             let answers = join_all(wanted.iter().map(|cell| self.describe(*cell))).await;
             if answers.iter().all(Result::is_err) {
                 self.record_unknown(term, &listed).await?;
@@ -90,7 +90,7 @@ impl Operations {
         }
     }
 
-    /// Records the cells that a recovered home has forgotten. Otherwise the operator could not give up a silent one.
+    /// Records the cells missing from a recovered home's list, so that the operator can remove an unreachable one.
     async fn record_unknown(&self, term: Term, listed: &[CellEntry]) -> Result<(), Failure> {
         let _changing = self.cluster.lock_cells(term).await?;
         let known = self.cluster.cells()?;
@@ -121,7 +121,7 @@ impl Operations {
         let cluster = &self.cluster;
         let _changing = cluster.lock_cells(term).await?;
         let own = cluster.cells()?;
-        // The list of a living cell is newer than that of a recovered home.
+        // A live cell's list of cells is newer than that of a recovered home cell.
         let living = found
             .values()
             .find(|it| cluster.awaits_rejoin() && !it.awaits_rejoin);

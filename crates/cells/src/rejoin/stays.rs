@@ -1,4 +1,4 @@
-//! Steps 2 and 3 at each cell: it ends undecided moves, and reports what it knows of databases.
+//! Rejoin steps 2 and 3 at each cell: ends undecided moves, and reports the periods that databases spent here.
 
 use tidemark_catalogue::moves::recovery::{self, Stay};
 use tidemark_protocol::placement::CellId;
@@ -7,7 +7,7 @@ use tidemark_protocol::{DatabaseId, Epoch, Failure, Term};
 use crate::operations::Operations;
 
 impl Operations {
-    /// Ends the undecided moves with `cell`, once for each of its epochs. Returns the UUIDs that this cell connects with it.
+    /// Ends the undecided moves with `cell`, once per epoch. Returns the UUIDs of the databases that may involve `cell`.
     pub(crate) async fn fence(
         &self,
         term: Term,

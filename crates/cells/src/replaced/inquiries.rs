@@ -1,4 +1,4 @@
-//! Tells another cell what this one knows about it. Any voter answers: it sees only what is committed, and that stays true.
+//! Serves this cell's records about another cell. Any voter may answer, since committed facts stay true.
 
 use tidemark_catalogue::moves;
 use tidemark_protocol::{Epoch, Failure};
@@ -8,7 +8,7 @@ use crate::evidence::{ARRIVALS_MAX, Arrival, Evidence, Inquiry};
 use crate::failures::refused;
 
 impl Cluster {
-    /// Answers an inquiry. A cell that does not count, or not yet, refuses.
+    /// Answers an inquiry. Fails if this cell is a rehearsal, is removed, replaced or stale, or has yet to rejoin.
     pub(crate) async fn evidence(&self, inquiry: Inquiry) -> Result<Evidence, Failure> {
         let (cluster, cell) = (self.catalogue()?.cluster(), inquiry.cell);
         if cluster != inquiry.cluster {
@@ -18,7 +18,7 @@ impl Cluster {
             return Err(refused(crate::REHEARSAL));
         }
         let (term, catalogue) = (*self.voter.term().borrow(), self.position()?);
-        // In a later epoch, an operator has restored this home to be a cluster of its own.
+        // A home without cells is stale, unless its epoch is later: then an operator restored it as a separate cluster.
         if let Some(term) = term
             && !self.directory.has_cells()
             && catalogue.epoch == inquiry.asked_epoch
@@ -52,7 +52,7 @@ impl Cluster {
         })
     }
 
-    /// Returns the answers of other cells that speak against this one, for a voter of this cell that reaches none of them.
+    /// Returns the evidence that this cell is removed, replaced or stale, for a fellow voter that reaches no other cell.
     pub(crate) fn heard_against(&self, inquiry: &Inquiry) -> Result<Vec<Evidence>, Failure> {
         let (catalogue, position, own) = (self.catalogue()?, self.position()?, self.own());
         if (catalogue.cluster(), own) != (inquiry.cluster, inquiry.cell) {
@@ -75,7 +75,7 @@ impl Cluster {
             .collect())
     }
 
-    /// Whether an answer is from a cell that was neither removed nor replaced itself. No other may stop this one.
+    /// Whether the evidence is from a cell that is neither removed nor replaced. Only such evidence may stop this cell.
     pub(super) async fn is_current(&self, evidence: &Evidence) -> Result<bool, Failure> {
         let successor = self.later_epoch(evidence.from, evidence.catalogue.epoch);
         Ok(successor.await?.is_none() && !self.directory.is_removed(evidence.from))

@@ -1,4 +1,4 @@
-//! Gets [`Evidence`] from a voter of 0.2.0, which lacks the route for it. None of these requests changes anything there.
+//! Gets [`Evidence`] from a voter that runs 0.2.0, which lacks the evidence route. All requests here are read-only.
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -58,7 +58,7 @@ impl Cluster {
         })
     }
 
-    /// Fails unless `url` serves as the leader of that cell in this cluster.
+    /// Fetches the cluster settings from `url`. Fails unless it is the serving leader of `cell` in this cluster.
     async fn settings_of(&self, cell: CellId, url: &str) -> Result<ClusterSettings, VoterError> {
         let asked = self
             .directory
@@ -71,7 +71,7 @@ impl Cluster {
         Err(unavailable(format!("{url} is not a voter of cell {cell}")).into())
     }
 
-    /// Returns the lowest epoch that a successor can have, if the home knows of one.
+    /// Asks a 0.2.0 home cell whether this cell was replaced. If so, returns the lowest epoch that the successor can have.
     async fn ask_older_home(
         &self,
         url: &str,
@@ -99,7 +99,7 @@ impl Cluster {
         }
     }
 
-    /// Asks the voters that another cell lists for this one, and that are no members of it.
+    /// Returns the epoch of any voter that another cell lists for this cell, but that is not a member here.
     async fn epoch_of_other_voters(&self, listed: &CellEntry) -> Option<Epoch> {
         let members = self.cell.voters().unwrap_or_default();
         for voter in &listed.voters {

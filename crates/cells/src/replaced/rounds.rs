@@ -18,13 +18,13 @@ use crate::cluster::Cluster;
 use crate::evidence::{EVIDENCE_PATH, Evidence, HEARD_PATH, Inquiry};
 use crate::waits::{PAUSE_MAX, ROUND_WAIT};
 
-/// How long the voter that led last has to answer, before the others are asked.
+/// How long to wait for a cell's last known leader before trying its other voters.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
-/// The time between two questions to a voter that does not lead.
+/// The time between retries at a voter that is not the leader.
 const ELECTION_PAUSE: Duration = Duration::from_millis(100);
 
 impl Cluster {
-    /// Runs one round after another.
+    /// Polls the other cells for evidence, for ever.
     pub(super) async fn keep_asking(&self) {
         // The URL of the voter that last answered as the leader of each cell.
         let mut leaders: BTreeMap<CellId, String> = BTreeMap::new();
@@ -55,7 +55,7 @@ impl Cluster {
         }
     }
 
-    /// Asks until the leader of a cell has answered, and returns its URL. Gives up if no voter of the cell can be asked.
+    /// Retries until the leader of a cell has answered, and returns its URL. Returns `None` if all its voters fail.
     async fn ask_cell(&self, cell: CellId, last_leader: Option<&String>) -> Option<String> {
         let wants_arrivals = last_leader.is_none();
         if let Some(url) = last_leader {
@@ -82,7 +82,7 @@ impl Cluster {
         }
     }
 
-    /// Adds what another voter of this cell has heard against it. The next round tries again if this fails.
+    /// Merges the evidence that another voter of this cell has collected. The next round retries if this fails.
     async fn ask_own_voter(&self, url: &str) -> Result<(), VoterError> {
         let (own, inquiry) = (self.own(), self.inquiry(Epoch::FIRST, false)?);
         let asked = self
@@ -104,7 +104,7 @@ impl Cluster {
         })
     }
 
-    /// Adds the answer of one voter of another cell. Succeeds if that voter leads the cell.
+    /// Requests and merges the evidence of one voter of another cell. Succeeds only if that voter is the leader.
     async fn ask_voter(
         &self,
         cell: CellId,

@@ -13,13 +13,13 @@ use tidemark_protocol::PAGE_SIZE;
 
 use crate::codec::{damaged, take};
 
-/// Marks the length of an edit whose bytes come from the old version.
+/// The flag in an edit's length field that marks bytes copied from the old version.
 const MOVED: usize = 1 << 15;
 /// Fewer equal bytes than this are not worth another edit.
 const WORD_BYTES: usize = 8;
-/// Moved bytes are looked for once this many bytes differ.
+/// The search for moved bytes starts after this many mismatches.
 const SEARCH_FROM: usize = 24;
-/// The search takes longer steps after each so many new bytes.
+/// The search's step size grows after every run of this many unmatched bytes.
 const SPEED_UP_BYTES: usize = 128;
 const INDEX_BITS: u32 = 10;
 
@@ -52,7 +52,7 @@ pub(super) fn write(old: &[u8], new: &[u8], out: &mut Vec<u8>) {
 
 /// Reads the edits of one page, and applies them.
 pub(super) fn apply(edits: &mut &[u8], page: &mut [u8]) -> io::Result<()> {
-    // Moves read the old version, so a page that has any is copied first.
+    // Edits that move bytes read the old version, so copy the page first if there are any.
     let (mut ahead, mut old) = (*edits, Vec::new());
     while let Some((_, source)) = next_edit(&mut ahead)? {
         if let Source::Old(_) = source {
@@ -98,14 +98,14 @@ fn next_edit<'a>(edits: &mut &'a [u8]) -> io::Result<Option<(usize, Source<'a>)>
 struct Search<'a> {
     old: &'a [u8],
     new: &'a [u8],
-    /// Words that were not at their old offset.
+    /// The number of words that did not match `old` at the same offset.
     misses: usize,
     /// The offsets of the aligned words of `old`, by their hashes.
     index: Option<[u16; 1 << INDEX_BITS]>,
 }
 
 impl Search<'_> {
-    /// Returns the next such range from `start` on, and its offset in `old`. At the end the range may be empty.
+    /// Returns the next range of `new` from `start` that `old` has too, and its offset in `old`. The last may be empty.
     fn next_match(&mut self, start: usize) -> (Range<usize>, usize) {
         let Self { old, new, .. } = *self;
         let mut at = start;
@@ -116,7 +116,7 @@ impl Search<'_> {
             if let Some(from) = self.find(wanted, at) {
                 break (at, from);
             }
-            // Odd steps meet every alignment.
+            // Use odd steps, so that every alignment is tried.
             at += 1 + 2 * ((at - start) / SPEED_UP_BYTES);
         };
         let before = new[start..at].iter().rev().zip(old[..from].iter().rev());

@@ -7,7 +7,7 @@
 //! - The decoder must see the deltas in the order in which they were made, even those of truncated entries.
 //! - Only the encoder chooses slots. So a new encoder may take over at any point, as after a restart.
 //! - A delta depends only on earlier ones of its own database.
-//! - The record's own CRC proves the result. After a lost delta, the decoder refuses those that depend on it.
+//! - The record's own CRC verifies the result. After a lost delta, the decoder refuses those that depend on it.
 //!
 //! The bytes are in `docs/internals/formats/log.md`, and the reasons in `docs/internals/decisions/0011-log-deltas.md`.
 
@@ -31,9 +31,9 @@ use crate::entry::command::is_moved;
 
 /// The payload kind of a delta. No entry in memory has it.
 pub(crate) const KIND_DELTA: u8 = 20;
-/// The header of a transaction record, with which its delta begins too.
+/// The size of a transaction record's header. A delta begins with the same header.
 pub(crate) const HEADER_BYTES: usize = 112;
-/// Offsets in that header.
+/// Field offsets in a transaction record's header.
 const DATABASE_AT: usize = 16;
 const NEXT_AT: usize = 52;
 const PAGE_COUNT_AT: usize = 100;
@@ -42,7 +42,7 @@ const ANSWER_BYTES_AT: usize = 104;
 const RECORD_BYTES_MAX: usize = 1 << 20;
 /// Slots of an encoder or decoder, for all databases together: 32 MiB once all are used.
 const SLOTS_MAX: usize = 8192;
-/// Marks the number of a slot that is reset.
+/// The flag in a slot number that makes the decoder clear the slot first.
 const RESET: usize = 1 << 15;
 
 /// A transaction record as a delta. It has at least the record's header.
@@ -62,7 +62,7 @@ impl Delta {
         Ok(Some(delta))
     }
 
-    /// Writes it as a payload.
+    /// Writes the delta as an entry's payload.
     pub(crate) fn put(&self, w: &mut impl io::Write) -> io::Result<usize> {
         put_payload(w, KIND_DELTA, [&self.0, &[]])
     }
@@ -71,7 +71,7 @@ impl Delta {
         LocalId::from_bytes(*self.0[DATABASE_AT..].first_chunk().expect("a header"))
     }
 
-    /// The position to which the transaction leads.
+    /// The database's position after the transaction.
     pub(crate) fn next(&self) -> Position {
         get_position(&mut &self.0[NEXT_AT..])
     }
@@ -91,7 +91,7 @@ impl Delta {
 pub(crate) struct Encoder {
     numbers: HashMap<Key, usize>,
     slots: Vec<(Key, Vec<u8>)>,
-    /// The slot that is reset next. They take turns.
+    /// The slot to evict next, in round-robin order.
     next: usize,
 }
 
@@ -99,12 +99,12 @@ pub(crate) struct Encoder {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Key {
     Page(LocalId, PageNo),
-    /// The n-th page's worth of the last answer.
+    /// The n-th page-sized part of the answer in a database's last transaction record.
     Answer(LocalId, usize),
 }
 
 impl Encoder {
-    /// Returns the delta of a transaction with pages that fits one entry. The decoder must get it.
+    /// Encodes a transaction as a delta, if it has pages and fits one entry. Every returned delta must reach the decoder.
     pub(crate) fn encode(&mut self, payload: &StoredPayload) -> Option<Delta> {
         let EntryPayload::Normal(Proposal::Whole(Command::Transaction(record))) = &payload.0 else {
             return None;
@@ -158,12 +158,12 @@ impl Encoder {
 #[derive(Default, derive_more::Debug)]
 #[debug("Decoder({} slots)", slots.len())]
 pub(crate) struct Decoder {
-    /// Each slot's database and bytes. It has no database while the delta that reset it is missing.
+    /// Each slot's database and bytes. The database is `None` if the decoder missed the delta that reset the slot.
     slots: Vec<(Option<LocalId>, Vec<u8>)>,
 }
 
 impl Decoder {
-    /// Takes the next delta, and returns its entry's payload.
+    /// Decodes the next delta into its entry's payload.
     pub(crate) fn decode(&mut self, delta: &Delta) -> io::Result<StoredPayload> {
         let mut record = Vec::with_capacity(delta.record_bytes());
         self.apply(delta, |bytes| record.extend_from_slice(bytes))?;
@@ -172,7 +172,7 @@ impl Decoder {
         Ok(StoredPayload(EntryPayload::Normal(command.into())))
     }
 
-    /// Takes the next delta without building its record, which costs only the edits.
+    /// Applies the next delta to the slots without building its record, which is cheaper.
     pub(crate) fn skip(&mut self, delta: &Delta) -> io::Result<()> {
         self.apply(delta, |_| {})
     }
@@ -198,7 +198,7 @@ impl Decoder {
                 *owner = database;
                 bytes.clear();
             } else if *owner != database {
-                // The other pages are still applied: later deltas may need only them.
+                // This page's base is missing. Still apply the other pages: later deltas may need only them.
                 (*owner, is_complete) = (None, false);
             }
             resize(bytes, length);
@@ -223,7 +223,7 @@ impl Decoder {
     }
 }
 
-/// Cuts a slot or fills it with zeros, without room to spare.
+/// Truncates or zero-extends a slot, without allocating spare capacity.
 fn resize(slot: &mut Vec<u8>, length: usize) {
     slot.reserve_exact(length.saturating_sub(slot.len()));
     slot.resize(length, 0);

@@ -4,8 +4,8 @@
 //! would suit it. So a command above [`crate::ConsensusConfig::entry_bytes_max`] becomes several entries with the same
 //! number. It takes effect at its last chunk, as if it were that one entry. The earlier chunks change nothing.
 //!
-//! A number names one command of one term, and the one process that leads the term counts them. Without it, the last
-//! chunk of a command could complete another command of the same length whose own last chunk was refused.
+//! The number identifies a command within its term, and comes from a counter at the leader. Without it, the last chunk of a command
+//! could complete another command of the same length whose own last chunk was refused.
 
 use bytes::{Buf, BufMut, Bytes};
 use tidemark_protocol::transaction::{RECORD_BYTES_MAX, RecordBytes, TRANSACTION_BYTES_MAX};
@@ -34,7 +34,7 @@ pub(crate) struct Chunk {
     pub(super) origin: Origin,
 }
 
-/// The command that a first chunk was cut from, on the node that cut it. It is not stored, sent or compared.
+/// The whole command, attached to its first chunk on the node that split it. It is not stored, sent or compared.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Origin(pub(super) Option<Command>);
 
@@ -59,7 +59,7 @@ pub(crate) enum ChunkError {
         got: u32,
         max: usize,
     },
-    /// The chunk is empty, or ends behind its command.
+    /// The chunk is empty, or extends past the end of its command.
     #[error("part of {bytes} bytes from {offset}, of a command of {length}")]
     Range {
         /// Bytes of the chunk.

@@ -1,4 +1,4 @@
-//! What the cell agrees on.
+//! The commands that Raft replicates.
 
 use std::fmt;
 
@@ -28,10 +28,10 @@ pub(crate) enum CommandError {
     /// Not a transaction record.
     #[error("log entry is not a transaction")]
     Transaction(#[from] TransactionError),
-    /// A record of the wrong form for its kind.
+    /// An entry of `KIND_COPY` whose record does not name an origin.
     #[error("log entry does not name the origin of a copy")]
     Copy,
-    /// A record of the wrong form for its kind.
+    /// An entry of `KIND_MOVED` whose record has no request table.
     #[error("log entry does not have the requests of a moved database")]
     Moved,
     /// Not a valid chunk.

@@ -5,10 +5,9 @@
 //! - At most one command is incomplete, and the log alone decides what becomes of it. The first chunk of another
 //!   command replaces it, and an entry of another term discards it. A chunk that does not continue it, or repeats one,
 //!   changes nothing. So the leader may send chunks again from the first that was refused.
-//! - The state that is durable without the log never has the first chunk without the last. Until the last, the state
-//!   machine reports the entry before the first. Other commands lie behind that entry, and the machine knows from its
-//!   [`crate::Manifest`] which of them its files have.
-//! - It needs hardly any memory. Each chunk is checked as it comes, and goes to a [`Spill`] file.
+//! - The persisted state never has the first chunk without the last. Until the last, the state machine reports the entry before the
+//!   first. Other commands follow that entry, and the [`crate::Manifest`] shows which of them its files have.
+//! - Reassembly needs hardly any memory. Each chunk is checked as it comes, and goes to a [`Spill`] file.
 
 use std::io;
 use std::sync::Arc;
@@ -92,7 +91,7 @@ impl<P> InterleavedReassembly<P> {
         self.open.as_ref().map(|open| &open.before)
     }
 
-    /// Passes any entry of `term`. It discards a command that began in another term.
+    /// Notes an entry of `term`, and discards an incomplete command from another term.
     pub(crate) fn pass(&mut self, term: Term) {
         if self.open.as_ref().is_some_and(|open| open.term != term) {
             self.discard();
@@ -108,7 +107,7 @@ impl<P> InterleavedReassembly<P> {
         }
     }
 
-    /// Takes the next entry of the log, a chunk. `before` returns the state of the log before it.
+    /// Processes the next log entry, which is a chunk. `before` returns the state of the log before it.
     pub(crate) async fn take(
         &mut self,
         term: Term,

@@ -44,7 +44,7 @@ impl Proposal {
         }
     }
 
-    /// Returns roughly how many bytes it keeps in memory.
+    /// Returns the payload's approximate size in memory, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Whole(command) => command.body().len(),
@@ -52,8 +52,8 @@ impl Proposal {
         }
     }
 
-    /// Returns the disk space that the rest of its command needs: the later chunks in the log and in a temporary file, and all of
-    /// it in the WAL.
+    /// Returns the disk space that a chunk's command still needs: the later chunks in the log and in a temporary file, and the whole
+    /// command in the WAL.
     pub(crate) fn later_disk_bytes(&self) -> u64 {
         match self {
             Self::Whole(_) => 0,

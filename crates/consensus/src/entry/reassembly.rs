@@ -12,8 +12,8 @@
 //!   see the same entries, so all discard it at the same one.
 //! - A chunk may be missing, because the leader's lease was stale for a moment. The next chunk is then at the wrong
 //!   offset, so the command never takes effect, and its proposal is refused with certainty.
-//! - The state that is durable without the log never ends between the chunks of a command. While a command is
-//!   incomplete, the state machine reports the entry before its first chunk. No other command lies behind that entry.
+//! - The persisted state never ends between the chunks of a command. While a command is incomplete, the state machine reports the
+//!   entry before its first chunk. No other command follows that entry.
 //! - Memory holds the chunks of one command, at most [`super::chunk::COMMAND_BYTES_MAX`], and as much again while they
 //!   are joined. The node that split the command joins nothing, as long as the log's cache has the first chunk.
 
@@ -45,7 +45,7 @@ impl<P> Reassembly<P> {
         self.open.as_ref().map(|open| &open.before)
     }
 
-    /// Passes one of Raft's own entries. It discards a command that began in another term.
+    /// Notes a blank or membership entry of `term`, and discards an incomplete command from another term.
     pub(crate) fn pass(&mut self, term: Term) {
         if self.open.as_ref().is_some_and(|open| open.term != term) {
             self.discard();
@@ -61,8 +61,8 @@ impl<P> Reassembly<P> {
         }
     }
 
-    /// Takes the next entry of the log, a chunk. `before` returns the state of the log before it. For a whole command,
-    /// the caller calls [`Reassembly::discard`] instead.
+    /// Processes the next log entry, which is a chunk. `before` returns the state of the log before it. For a whole command, the
+    /// caller calls [`Reassembly::discard`] instead.
     pub(crate) fn take(
         &mut self,
         term: Term,
@@ -92,7 +92,7 @@ impl<P> Reassembly<P> {
     }
 }
 
-/// What an entry has led to.
+/// The result of passing one entry to reassembly.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Reassembled {
     /// This command takes effect.

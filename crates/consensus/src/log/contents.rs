@@ -1,6 +1,6 @@
-//! The log in memory: its state, the place of each entry, and the newest entries themselves.
+//! The log in memory: its state, the location of each entry, and the newest entries themselves.
 //!
-//! An entry stays in memory at least until it is synced. So an entry that is read from a file is always there.
+//! An entry stays in memory at least until it is synced. So an entry that is not cached is always in a file.
 //!
 //! Offsets count the bytes in the files. *Whole* bytes count each delta as the record that it stands for. They measure
 //! memory and the work of a replay, so the bounds of the log are in whole bytes.
@@ -37,17 +37,17 @@ pub(crate) struct Contents {
     /// Offset after the last delta, even a truncated one.
     deltas_end: u64,
     whole: WholeOffsets,
-    /// The end of the records when the last purged segment was dropped.
+    /// The value of `end` when a purged segment was last dropped.
     dropped_at: u64,
-    /// The pages that this process wrote to the open segment.
+    /// The delta encoder, which holds the pages that this process wrote to the open segment.
     encoder: Encoder,
     changes: Changes,
 }
 
-/// Places in the log in whole bytes, from the first segment that the start found.
+/// Log offsets that count each delta at its decoded size, from the first segment that existed at startup.
 #[derive(Default)]
 struct WholeOffsets {
-    /// The first entry that was not purged at the start.
+    /// The first entry that was not yet purged at startup.
     first: u64,
     /// The beginning of the open segment.
     open: u64,
@@ -56,14 +56,14 @@ struct WholeOffsets {
     end: u64,
 }
 
-/// Where an entry lies.
+/// The location of an entry in the log's files.
 #[derive(Clone, Copy)]
 struct Slot {
     id: StoredLogId,
     offset: u64,
     bytes: u64,
     whole_offset: u64,
-    /// Offset after the last delta before it.
+    /// Offset after the last delta before this entry.
     deltas_end: u64,
     is_delta: bool,
     is_membership: bool,
@@ -73,11 +73,11 @@ struct Slot {
 struct Closed {
     begins: u64,
     ends: u64,
-    /// The last entry of the log at its end.
+    /// The log's last entry when this segment was closed.
     last: Option<StoredLogId>,
 }
 
-/// The changes that the files lack.
+/// Pending changes that are not written to the files yet.
 #[derive(Default)]
 pub(crate) struct Changes {
     pub(super) steps: Vec<Step>,
@@ -198,7 +198,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Begins a segment in a new file, and has all earlier ones deleted once they are purged. Returns its offset.
+    /// Begins a segment in a new file, and returns its offset. Earlier segments are deleted, not reused, once purged.
     pub(crate) fn begin_erasure(&mut self) -> io::Result<u64> {
         self.begin_segment()?;
         self.changes.erased_before = Some(self.open);
@@ -237,7 +237,7 @@ impl Contents {
         });
     }
 
-    /// Takes a record that was checked. A delta that is replayed comes without its payload.
+    /// Adds a validated record to the index and the cache. `payload` is `None` for a replayed delta.
     fn index_record(&mut self, record: &Record, payload: Option<StoredPayload>) -> io::Result<()> {
         let (offset, whole_offset, bytes) = (self.end, self.whole.end, record.bytes()?);
         self.end += bytes;
@@ -296,13 +296,13 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         self.cached_bytes.shrink(bytes);
     }
 
-    /// Returns what was written since the last time.
+    /// Takes the pending changes, for writing to the files.
     pub(crate) fn take(&mut self) -> Changes {
         self.whole.taken = self.whole.end;
         std::mem::take(&mut self.changes)
     }
 
-    /// All that was taken is durable, which ends at this offset: older entries may leave memory.
+    /// Records that the changes from `take` are durable, up to `offset`. Evicts synced entries beyond the cache's limits.
     pub(crate) fn note_synced(&mut self, offset: u64) {
         debug_assert!(offset <= self.end, "synced {offset} of {}", self.end);
         self.synced = offset;
@@ -316,8 +316,8 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         }
     }
 
-    /// Moves the cursor a step towards the first delta that reading these entries would decode. Returns whether it is
-    /// there, so that [`Contents::read`] costs no more than the entries themselves.
+    /// Moves the cursor a step towards the first delta that reading these entries would decode. Returns whether the cursor has
+    /// arrived, so that [`Contents::read`] costs no more than the entries themselves.
     pub(crate) fn seek(&self, start: u64, end: u64, cursor: &mut Cursor) -> io::Result<bool> {
         let places = self.place_of(start)..self.place_of(end).min(self.uncached());
         let mut slots = places.map(|place| self.entries[place]);
@@ -336,7 +336,7 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
     ) -> impl Iterator<Item = io::Result<(StoredLogId, StoredPayload)>> {
         let uncached = self.uncached();
         if self.place_of(start) > uncached + self.cached.len() / 2 {
-            // The reader has caught up. One that has only just reached the cache may fall behind again.
+            // The reader is well inside the cache, so free its cursor. A reader at the cache's edge may fall behind again.
             *cursor = Cursor::default();
         }
         (self.place_of(start)..self.place_of(end)).map(move |place| {
@@ -362,14 +362,14 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         self.entries.len() - self.cached.len()
     }
 
-    /// Returns the place in `entries` of the first entry from this index on.
+    /// Returns the position in `entries` of the first entry at or after this log index.
     fn place_of(&self, index: u64) -> usize {
         let first = self.entries.front().map_or(0, |slot| slot.id.index);
         let place = usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX);
         place.min(self.entries.len())
     }
 
-    /// The number of entries that begin at least this many whole bytes before the end.
+    /// The number of entries that begin at least `bytes` before the end, counting deltas at their decoded size.
     fn places_before(&self, bytes: u64) -> usize {
         self.entries
             .partition_point(|slot| self.whole.end - slot.whole_offset >= bytes)
@@ -383,7 +383,7 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         })
     }
 
-    /// Runs `read` on the location of an entry, and names that in its error.
+    /// Runs `read` on the location of an entry, and adds the location to any error.
     fn in_file<T>(
         &self,
         slot: Slot,
@@ -420,19 +420,19 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         &self.state
     }
 
-    /// The last entry that is followed by at least this many whole bytes.
+    /// The last entry that is followed by at least `bytes`, counting deltas at their decoded size.
     pub(crate) fn index_before(&self, bytes: u64) -> Option<u64> {
         let place = self.places_before(bytes).checked_sub(2)?;
         Some(self.entries[place].id.index)
     }
 
-    /// Whole bytes of the entries from this index on.
+    /// The decoded size of the entries from this index on, in bytes.
     pub(crate) fn bytes_from(&self, index: u64) -> u64 {
         let first = self.entries.get(self.place_of(index));
         first.map_or(0, |slot| self.whole.end - slot.whole_offset)
     }
 
-    /// Whole bytes that the start found unpurged, and that were written since.
+    /// The decoded size of the entries that were unpurged at startup, plus all written since.
     pub(crate) fn growth(&self) -> u64 {
         self.whole.end - self.whole.first
     }
@@ -442,7 +442,7 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         self.end - self.closed.front().map_or(self.open, |first| first.begins)
     }
 
-    /// Whole bytes of the records that are not durable yet.
+    /// The decoded size of the records that are not durable yet.
     pub(crate) fn unsynced_bytes(&self) -> u64 {
         self.whole.end - self.whole.synced
     }

@@ -1,8 +1,8 @@
 //! Reads the entries that are no longer in memory.
 //!
-//! A delta needs all deltas before it in its segment. So each reader of the log keeps its place, and reading in order
-//! passes each record once. Going back begins at the start of the segment, except for the last entries that were read:
-//! a leader asks for these again and again while a follower is down.
+//! A delta needs all deltas before it in its segment. So each reader of the log keeps a cursor, and a sequential read decodes each
+//! record once. Seeking back restarts at the start of the segment, except for the last entries that were read: a leader asks for
+//! these again and again while a follower is down.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,18 +15,18 @@ use super::segment;
 use crate::codec::{StoredLogId, StoredPayload, damaged};
 use crate::delta::Decoder;
 
-/// Bytes of records that one step passes.
+/// The bytes of records that one step of a seek scans.
 const STEP_BYTES: u64 = 256 << 10;
-/// Bytes that are read at least, so that small records share a call.
+/// The minimum read size, so that small records share a system call.
 const AHEAD_BYTES: u64 = 64 << 10;
-/// Bytes of decoded entries that are kept: two messages to a follower.
+/// The size of the cache of decoded entries: enough for two messages to a follower.
 const RECENT_BYTES_MAX: u64 = 8 << 20;
 
-/// One reader's place in the files. Its offsets count the bytes of all segments.
+/// One reader's position in the log's files. Its offsets count the bytes of all segments.
 #[derive(Default)]
 pub(crate) struct Cursor {
     reader: Reader,
-    /// It has taken all deltas in `decoded`, which begins with a segment.
+    /// Has applied all deltas in the range `decoded`, which starts at the beginning of a segment.
     decoder: Decoder,
     decoded: Range<u64>,
     /// The last entries that were decoded, by offset.
@@ -44,14 +44,14 @@ struct Reader {
     begins: u64,
 }
 
-/// Where a durable record lies.
+/// The location of a durable record in the log's files.
 pub(super) struct Location<'a> {
     pub(super) directory: &'a DiskPath,
-    /// The offset of its segment.
+    /// The offset of the record's segment.
     pub(super) segment: u64,
-    /// The offset up to which that segment is durable.
+    /// The offset up to which the record's segment is durable.
     pub(super) durable: u64,
-    /// The offset after the last delta before it, which may be in an earlier segment.
+    /// The offset after the last delta before the record, which may be in an earlier segment.
     pub(super) deltas_end: u64,
     pub(super) offset: u64,
     pub(super) bytes: u64,
@@ -100,13 +100,13 @@ impl Cursor {
         Ok((id, payload))
     }
 
-    /// Passes some of the records before a delta, and returns whether that one is next. Blocks briefly.
+    /// Feeds the decoder some of the records before the delta at `to`. Returns whether that delta is next. Blocks briefly.
     pub(super) fn step_towards(&mut self, to: &Location<'_>) -> io::Result<bool> {
         if self.decoded.end > to.offset {
             (self.recent, self.recent_bytes) = Default::default();
         }
         if self.decoded.start != to.segment || self.decoded.end > to.offset {
-            // The decoder can stay: a segment resets each slot before it uses it.
+            // The decoder needs no reset: a segment's deltas reset each slot before they use it.
             self.decoded = to.segment..to.segment;
         }
         let from = self.decoded.end;

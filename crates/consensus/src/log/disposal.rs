@@ -12,9 +12,9 @@ use std::{io, thread};
 
 use tidemark_host::{DiskFile, DiskPath, Mode};
 
-/// Segments held at a time. Each takes a file handle.
+/// The most unlinked segments that are held open at a time. Each takes a file handle.
 const SEGMENTS_MAX: usize = 64;
-/// Bytes freed at once. A disk that is told of freed blocks does nothing else meanwhile.
+/// Bytes freed in one step. A disk that is discarding freed blocks does nothing else meanwhile.
 const STEP_BYTES: u64 = 4 << 20;
 /// Pause between two steps.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -23,7 +23,7 @@ pub(super) fn has_other_names(path: &DiskPath) -> io::Result<bool> {
     Ok(path.metadata()?.links > 1)
 }
 
-/// Removes a segment's name, and adds its file to `held`.
+/// Unlinks a segment, and keeps its file open in `held`.
 pub(super) fn unlink(path: &DiskPath, held: &mut Vec<DiskFile>) -> io::Result<()> {
     if held.len() < SEGMENTS_MAX {
         held.extend(path.open_with(Mode::WRITE));
@@ -31,7 +31,7 @@ pub(super) fn unlink(path: &DiskPath, held: &mut Vec<DiskFile>) -> io::Result<()
     path.remove_file()
 }
 
-/// Frees files whose names are durably gone.
+/// Frees the space of durably unlinked files, on a background thread.
 pub(super) fn free(files: Vec<DiskFile>) {
     if !files.is_empty() {
         let thread = thread::Builder::new().name("log-disposal".to_owned());

@@ -4,19 +4,19 @@
 //! over bytes that the file has already:
 //!
 //! - A purged segment is kept as a *spare* unless the disk is full, and becomes a later segment under a new [`Salt`].
-//! - Without a spare, small writes that reach the end of the file put zeros ahead of themselves.
+//! - Without a spare, small writes that reach the end of the file preallocate more of it with zeros.
 //!
 //! # What is on disk when
 //!
 //! - All records are durable when [`Files::write`] returns.
-//! - A segment is cut to its records and synced before the next one has its name. So only the last segment can be torn, or
-//!   have other bytes after its records. [`super::tail`] cuts both off at the next start.
+//! - A segment is truncated to its records and synced before the next one has its name. So only the last segment can be torn, or have
+//!   other bytes after its records. [`super::tail`] cuts both off at the next start.
 //! - A spare's first record is replaced and synced before it gets a segment's name. So its old records are never read.
 //! - `log.synced` is durably past a state record that allows deltas before anything after that record is acknowledged.
 //!   An older program cannot read the record, and would otherwise cut it off as a torn end, with all that follows.
-//! - A segment loses its name only after the record that purges it is durable. That is durable too before the file changes.
+//! - A segment is unlinked or renamed only after its purge record is durable. The directory is synced before the file changes.
 //!
-//! After an error nobody knows what the files hold: the log has to be opened again.
+//! After an error the files' content is unknown: the log has to be opened again.
 
 use std::io;
 
@@ -27,15 +27,15 @@ use super::record::{LogState, Record, Salt};
 use super::synced::Synced;
 use super::{disposal, segment};
 
-/// Spares that are kept: what one cut of the log frees, by default.
+/// The most purged segments that are kept for reuse: as many as one compaction frees by default.
 const SPARES_MAX: usize = 6;
-/// Bytes of records that are collected for one call.
+/// Bytes of records that are buffered for one write call.
 const BUFFER_BYTES: usize = 1 << 20;
-/// Zeros ahead of the records: as many as the file has bytes, within these bounds. The flush that writes them takes longer.
+/// The least and most zeros to preallocate; in between, the file doubles. The flush that writes them takes longer.
 const AHEAD_BYTES: (u64, u64) = (16 << 10, 128 << 10);
-/// Zeros for one call. Linux caches a file in pieces as large as its writes, and each later write dirties a whole piece.
+/// The zeros for one write call. Linux caches a file in pieces as large as its writes, and each later write dirties a whole piece.
 static ZEROS: [u8; 4 << 10] = [0; _];
-/// From this size on a write gains less than its zeros would cost.
+/// Writes of at least this size skip preallocation, which would cost more than it saves.
 const LARGE_BYTES: usize = 64 << 10;
 
 pub(crate) struct Files {
@@ -44,7 +44,7 @@ pub(crate) struct Files {
     /// Encoded records that come after those in the file.
     buffer: Vec<u8>,
     spares: Vec<DiskPath>,
-    /// Segments that begin before this offset may have erased data, so they do not become spares.
+    /// Segments that begin before this offset may hold data to be erased, so their files are not reused.
     erased_before: u64,
     synced: Synced,
     /// Keeps other processes out of the directory.
@@ -54,17 +54,17 @@ pub(crate) struct Files {
 /// The last segment.
 struct Open {
     file: DiskFile,
-    /// Its offset in the log.
+    /// The segment's offset in the log.
     begins: u64,
     salt: Salt,
-    /// Bytes of its records.
+    /// Bytes of the segment's records.
     used: u64,
     /// Bytes of the file.
     length: u64,
 }
 
 impl Files {
-    /// Continues the last segment, which is durable and holds nothing but whole records.
+    /// Opens the last segment for appending. It must be durable and hold only complete records.
     pub(super) fn open(
         directory: &DiskPath,
         begins: u64,
@@ -181,7 +181,7 @@ impl Files {
         self.directory.sync()
     }
 
-    /// Cuts the open segment to its records, durably.
+    /// Truncates the open segment after its last record, and syncs it.
     fn trim(&mut self) -> io::Result<()> {
         let open = &mut self.open;
         open.file.set_len(open.used)?;
@@ -218,7 +218,7 @@ impl Files {
         Ok(())
     }
 
-    /// Leaves nothing but records in the directory. Blocks.
+    /// Removes the preallocated space and the spare segments. Blocks.
     pub(crate) fn close(mut self) -> io::Result<()> {
         self.trim()?;
         self.spares.iter().try_for_each(DiskPath::remove_file)

@@ -62,7 +62,7 @@ impl FlushStats {
         Totals { count, bytes }
     }
 
-    /// Returns these percentiles of the recent flushes' times. It sorts them, so it is only for a scrape.
+    /// Returns these percentiles of the recent flush times. Sorts them, so use it only for a metrics scrape.
     pub(crate) fn percentiles<const N: usize>(&self, percents: [usize; N]) -> [Duration; N] {
         let mut recent = Vec::from(self.counted.lock().recent.clone());
         recent.sort_unstable();

@@ -1,4 +1,4 @@
-//! The log on disk. [`store`] implements openraft's traits and runs the log's thread. The other files know neither.
+//! The log on disk. [`store`] implements openraft's traits and runs the log's thread. The other files depend on neither.
 //!
 //! The log has two halves, so that an append never waits for the disk:
 //!
@@ -9,9 +9,9 @@
 //! synced <= taken <= end          (offsets: bytes of all segments since the first)
 //! ```
 //!
-//! The files have transactions as [deltas](crate::delta), and memory has them whole. A delta depends only on records
-//! before it in its segment. So cutting a torn end or removing a segment harms no other record, and the replay after a
-//! crash has whole pages for a torn database. Truncated and purged entries stay in their segment, and still serve.
+//! The files have transactions as [deltas](crate::delta), and memory has them whole. A delta depends only on records before it in its
+//! segment. So cutting a torn end or removing a segment harms no other record, and the replay after a crash has whole pages for a
+//! torn database. Truncated and purged entries stay in their segment, as bases for later deltas.
 //!
 //! [`open_log`] builds both halves from what a stop or a crash left. The bytes are in `docs/internals/formats/log.md`,
 //! and `docs/internals/decisions/0004-log-flush.md` says why the log is our own.

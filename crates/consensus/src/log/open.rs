@@ -1,4 +1,4 @@
-//! Opens the log, after checking that its files may be continued.
+//! Opens the log, after checking that its files are safe to append to.
 
 use std::fs::TryLockError;
 use std::io;
@@ -15,7 +15,7 @@ use super::synced::Synced;
 use super::{segment, tail};
 use crate::codec::{LogIdentity, damaged};
 
-/// Opens or creates the log, and cuts off what a crash left incomplete. All that it holds then is durable.
+/// Opens or creates the log, and cuts off what a crash left incomplete. Everything that remains is durable.
 ///
 /// Blocks: reads every segment, once.
 pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
@@ -61,7 +61,7 @@ fn lock(directory: &DiskPath) -> io::Result<DiskFile> {
     Ok(file)
 }
 
-/// Removes the spares to free their space: the crash may have come from a full disk.
+/// Removes the spare segments to free their space, in case a full disk caused the last exit.
 fn remove_spares(directory: &DiskPath) -> io::Result<()> {
     for path in directory.list()? {
         if path.extension().is_some_and(|kind| kind == segment::SPARE) {
@@ -83,7 +83,7 @@ fn synced_before(path: &DiskPath) -> io::Result<Option<u64>> {
     }
 }
 
-/// Refuses a log whose first segments are missing: what they held was not purged.
+/// Refuses a log whose first segments are missing although their entries were not purged.
 fn begins_where_purged(log: &Contents) -> io::Result<()> {
     let state = log.state();
     let next = state.purged.map_or(0, |purged| purged.index + 1);
@@ -94,7 +94,7 @@ fn begins_where_purged(log: &Contents) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates the directory durably: a crash must not take it away with the log in it.
+/// Creates the directory and syncs its parents, so that a crash cannot lose it.
 fn create_directory(path: &DiskPath) -> io::Result<()> {
     let missing: Vec<_> = std::iter::successors(Some(path.clone()), DiskPath::parent)
         .take_while(|above| !above.exists())

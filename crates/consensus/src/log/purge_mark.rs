@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::types::LogId;
 
-/// The last entry that this node wants to purge.
+/// The last entry that this node is about to purge.
 ///
 /// openraft does not purge entries that it is sending to a follower, and it is always sending to a slow one. Appends
 /// that need entries up to this mark fail, so the log can be purged and the follower gets a snapshot.

@@ -65,7 +65,7 @@ impl Salt {
 }
 
 impl Record {
-    /// Returns its size in a segment, without copying it.
+    /// Returns the record's encoded size, without copying it.
     pub(crate) fn bytes(&self) -> io::Result<u64> {
         Ok((self.put(io::sink())? + TRAILER_BYTES) as u64)
     }
@@ -109,8 +109,7 @@ impl Record {
         })
     }
 
-    /// Decodes the record at the start of `bytes`, and returns it with its size. The record must have `salt`, or sets
-    /// it.
+    /// Decodes the record at the start of `bytes`, and returns it with its size. Checks `salt`, or sets it if it is `None`.
     pub(crate) fn decode(bytes: &[u8], salt: &mut Option<Salt>) -> io::Result<(Self, usize)> {
         let mut rest = bytes;
         let record = Self::get(&mut rest)?;

@@ -9,10 +9,10 @@ use super::record::{Record, Salt};
 /// Extension of a purged segment whose file waits to be reused.
 pub(super) const SPARE: &str = "spare";
 
-/// Further than the longest record of a reused segment reaches.
+/// How far to search a reused segment for its salt. More than the length of its longest record.
 const SALT_WITHIN_BYTES: usize = 2 << 20;
 
-/// The segment that begins at this offset: twenty digits, in groups of three.
+/// The path of the segment that begins at this offset. Its name has twenty digits, in groups of three.
 pub(crate) fn path(log: &DiskPath, begins: u64) -> DiskPath {
     let mut digits = format!("{begins:020}");
     for at in (2..20).step_by(3).rev() {
@@ -39,7 +39,7 @@ pub(crate) fn list(log: &DiskPath) -> io::Result<Vec<(u64, DiskPath)>> {
     Ok(segments)
 }
 
-/// The records of a segment, each with the byte at which it begins. Ends after the first that is not whole.
+/// The records of a segment, each with its byte offset. Ends after the first incomplete or corrupt record.
 pub(super) fn records(bytes: &[u8]) -> impl Iterator<Item = (usize, io::Result<Record>)> {
     let (mut next, mut salt) = (Some(0), None);
     std::iter::from_fn(move || {
@@ -50,14 +50,14 @@ pub(super) fn records(bytes: &[u8]) -> impl Iterator<Item = (usize, io::Result<R
     })
 }
 
-/// The salt of a segment. `None`: its first record is not whole.
+/// The salt of a segment, or `None` if its first record is incomplete or corrupt.
 pub(super) fn salt(bytes: &[u8]) -> Option<Salt> {
     let mut salt = None;
     Record::decode(bytes, &mut salt).ok().and(salt)
 }
 
-/// Whether `rest`, which follows the whole records of a segment, is what the file held before: zeros in a new one. In a reused
-/// one it is anything in which no record of this segment ends, not even a damaged one.
+/// Whether `rest`, the bytes after a segment's valid records, is unused space. In a new file that means zeros. In a reused file it
+/// means that no record with this segment's salt ends there, not even a corrupt one.
 pub(crate) fn is_unused(rest: &[u8], salt: Option<Salt>) -> bool {
     match salt.filter(|salt| *salt != Salt::default()) {
         None => rest.iter().all(|byte| *byte == 0),

@@ -41,7 +41,7 @@ use crate::{ConsensusError, Fence};
 pub(crate) const READ_BYTES_MAX: usize = 4 << 20;
 /// Most entries read from the log in one go.
 const READ_ENTRIES_MAX: u64 = 1024;
-/// Bytes that may wait for the disk. Above that `append` waits too.
+/// The limit on unflushed bytes. Above it, `append` waits for a flush.
 const UNFLUSHED_BYTES_MAX: u64 = 512 << 20;
 
 /// The log. Clones share it.
@@ -49,9 +49,9 @@ const UNFLUSHED_BYTES_MAX: u64 = 512 << 20;
 #[debug("LogStore {{ unflushed_bytes: {:?} }}", self.unflushed_bytes())]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
-    /// Closes the log with the last clone, on whichever thread that happens.
+    /// Closes the log when the last clone is dropped, on whichever thread that happens.
     owner: Arc<Owner>,
-    /// Each clone reads the files at its own place.
+    /// Each clone has its own read position in the files.
     cursor: Cursor,
 }
 
@@ -71,11 +71,11 @@ struct Shared {
     /// Locked during a flush, and before `state`. `None` once the log is closed, or has failed.
     files: Mutex<Option<Files>>,
     state: Mutex<State>,
-    /// Wakes the log's thread when a flush is wanted, and when the log is closed.
+    /// Wakes the log's thread when a flush is requested, and when the log is closed.
     wanted: Condvar,
     /// Notified when a flush has ended, and when the log is closed.
     flushed: Notify,
-    /// Bytes that wait for the disk. Proposals read this without a lock.
+    /// Bytes that are not flushed yet. Proposals read this without a lock.
     unflushed_bytes: AtomicU64,
     flushes: FlushStats,
     slow_disk: Option<Arc<dyn SlowDisk>>,
@@ -156,7 +156,7 @@ impl LogStore {
 
     /// Flushes what is left and releases the directory. Blocks.
     pub(crate) fn close(&self) {
-        // After a failure, a recovery may have a use for purged entries.
+        // Do not shrink a log that has failed: a recovery may need its purged entries.
         if let Ok(mut state) = self.shared.check().and_then(|()| self.shared.lock_open())
             && let Err(error) = state.log.shrink()
         {
@@ -170,7 +170,7 @@ impl LogStore {
         self.shared.unflushed_bytes.load(Ordering::Relaxed)
     }
 
-    /// The flushes since the start.
+    /// Statistics of the flushes since startup.
     pub(crate) fn flushes(&self) -> FlushStats {
         self.shared.flushes.clone()
     }
@@ -190,8 +190,8 @@ impl LogStore {
     /// Cuts off a tail that contradicts `durable`. That happens when a snapshot replaced the tail, and the node crashed
     /// before the log recorded it.
     ///
-    /// It cuts everything behind the committed entries, because the tail's terms may be newer: a remainder before
-    /// `durable` would pass for the end of the log.
+    /// It cuts everything after the committed entries, because the tail's terms may be newer: a remainder before `durable` would be
+    /// mistaken for the end of the log.
     pub(crate) fn cut_off_against(&self, durable: LogId) -> io::Result<()> {
         self.write("truncate the log", |log, _| {
             let durable = StoredLogId::from(&durable);
@@ -244,7 +244,7 @@ impl LogStore {
         self.shared.state.lock().log.growth()
     }
 
-    /// The last entry that is followed by at least `bytes` of log, with pages counted whole.
+    /// The last entry that is followed by at least `bytes` of log, counting deltas at their decoded size.
     pub(crate) fn index_before(&self, bytes: u64) -> Option<u64> {
         self.shared.state.lock().log.index_before(bytes)
     }
@@ -275,7 +275,7 @@ impl LogStore {
     /// Entries from `start`, before `end`, at most [`READ_BYTES_MAX`] or one. Stops at the end of the log.
     async fn read(&mut self, start: u64, end: u64, bound: ReadBound) -> io::Result<Vec<CellEntry>> {
         let near = end.min(start.saturating_add(READ_ENTRIES_MAX + 1));
-        // The lock keeps the segment from being reused. Appends and other tasks get their turn between the steps.
+        // The lock keeps the segment from being reused. Release it between seek steps, so that appends and other tasks run.
         let mut state = loop {
             {
                 let state = self.shared.lock_open()?;
@@ -303,7 +303,7 @@ impl LogStore {
         Ok(entries)
     }
 
-    /// Entries from `start`, before `end`, which are all blank but for the memberships.
+    /// Returns the entries in `start..end`, with blanks in place of everything but memberships.
     async fn read_without_commands(&self, start: u64, end: u64) -> io::Result<Vec<CellEntry>> {
         let ids: Vec<_> = self.shared.lock_open()?.log.ids(start, end).collect();
         if let Some(got) = ids
@@ -316,7 +316,7 @@ impl LogStore {
         let mut entries = Vec::with_capacity(ids.len());
         for (id, is_membership) in ids {
             if is_membership {
-                // A clone's cursor frees its buffers afterwards.
+                // Read through a clone, so that its cursor's buffers are freed afterwards.
                 entries.extend(
                     self.clone()
                         .read(id.index, id.index + 1, ReadBound::All)
@@ -386,7 +386,7 @@ impl Shared {
             .ok_or_else(closed)
     }
 
-    /// Refuses once something has failed.
+    /// Returns an error once consensus has had a fatal error.
     fn check(&self) -> io::Result<()> {
         let failed = |fatal: Arc<str>| Err(io::Error::other(fatal.to_string()));
         self.failure.get().map_or(Ok(()), failed)
@@ -414,8 +414,8 @@ impl RaftLogReader<Cell> for LogStore {
         end: u64,
     ) -> io::Result<Vec<CellEntry>> {
         let mut entries = self.read(start, end, ReadBound::Batch).await?;
-        // The entry was purged while a follower's stream was ending. Return no entries rather than a gap, which the
-        // follower would take for the log.
+        // The entry was purged while a follower's stream was ending. Return no entries rather than a gap, which the follower would
+        // accept as contiguous.
         if entries.first().is_some_and(|first| first.index() != start) {
             entries.clear();
         }
@@ -441,7 +441,7 @@ impl RaftLogReader<Cell> for LogStore {
         stream::iter(entries.into_iter().map(Ok).chain(error))
     }
 
-    /// Returns the last id of each term from the index. openraft's own search would jump about in the files.
+    /// Returns the last id of each term from the index in memory. openraft's own search would read the files at random.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
         let log = &self.shared.lock_open()?.log;
         let mut ids: Vec<StoredLogId> = Vec::new();
@@ -525,7 +525,7 @@ impl RaftLogStorage<Cell> for LogStore {
         self.write("truncate the log", |log, _| truncate(log, kept))
     }
 
-    /// Removes whole segments, once the record that says so is durable.
+    /// Writes a purge record. Whole segments are removed once that record is durable.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         fail::fail_point!("log::before_purge");
         self.write("purge the log", |log, _| {

@@ -1,8 +1,8 @@
 //! The file `log.synced`, a lower bound on how far the log was synced. It distinguishes a torn write from damage.
 //!
-//! After each fsync of the log, the offset of its end overwrites this file, without a sync of its own. An offset counts
-//! the bytes of all segments since the first, as their names do, so it only grows. After a power failure the file may
-//! be behind or empty, but an offset in it is true.
+//! After each fsync of the log, the offset of its end overwrites this file, without a sync of its own. An offset counts the bytes of
+//! all segments since the first, as their names do, so it only grows. After a power failure the file may be behind or empty, but an
+//! offset in it is always a valid lower bound.
 //!
 //! A bad record from that offset on may never have been synced, and is cut off with all that follows ([`super::tail`]).
 //! A bad record before it was synced, so the log is refused. The bytes are in `docs/internals/formats/log.md`.
@@ -14,7 +14,7 @@ use tidemark_host::{DiskFile, DiskPath, Mode, if_there};
 use crate::codec::damaged;
 
 const MAGIC: &[u8; 8] = b"TMSYN\0\0\x02";
-/// Version 1 named an entry, which says nothing about a vote behind it.
+/// Version 1 is ignored: it stored an entry's id, which does not show whether a later vote was synced.
 const MAGIC_1: &[u8; 8] = b"TMSYN\0\0\x01";
 /// Magic, offset, CRC: within a sector, so that it is never torn.
 const BYTES: usize = 8 + 8 + 4;
@@ -51,7 +51,7 @@ impl Synced {
 
     /// Records that the log is synced up to `end`.
     pub(crate) fn note(&self, end: u64) {
-        // After an error the file stays behind, which is harmless. Other writes will notice a failing disk.
+        // Ignore errors: a stale offset is harmless, and other writes will detect a failing disk.
         let _ = self.0.write_all_at(&encode(end), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Makes the end of the log sound and durable at a start.
+//! Repairs a torn end of the log at startup, and makes the rest durable.
 //!
 //! # Bytes that were never synced
 //!
@@ -20,9 +20,9 @@
 //! from that bound on, which makes those pages dirty again, and then synced. The bound moves only after an fsync has
 //! succeeded. Without it, the whole segment is overwritten.
 //!
-//! The last segment is enough, because a segment is written only after the one before it was synced. If the last has no
-//! whole record, it is removed and the one before it counts as the last: the first 0.1.0 created a segment before it
-//! had synced that one.
+//! The last segment is enough, because a segment is written only after the one before it was synced. If the last has no whole record,
+//! it is removed and the one before it counts as the last: the first release of 0.1.0 created a segment before it had synced the
+//! previous one.
 //!
 //! The rewrite is in place, so a crash leaves the same bytes and a full disk is no obstacle.
 
@@ -36,7 +36,7 @@ use crate::codec::damaged;
 /// Bytes written at a time.
 const STEP_BYTES: usize = 1 << 20;
 
-/// What other files say about a log.
+/// Facts about the log that come from other files, used to distinguish a torn end from data loss.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Known {
     /// The log was synced at least up to this offset, if that is known.
@@ -45,8 +45,8 @@ pub(super) struct Known {
     pub(super) is_used: bool,
 }
 
-/// Cuts off the torn end of the segments in `directory`, and makes the rest durable. Returns the bytes of the last
-/// segment, which are none in a new log. Blocks.
+/// Cuts off the torn end of the segments in `directory`, and makes the rest durable. Returns the bytes of the last segment, or none
+/// for a new log. Blocks.
 pub(super) fn settle(directory: &DiskPath, known: Known) -> io::Result<Vec<u8>> {
     let mut last = Vec::new();
     let mut empty = Vec::new();
@@ -67,8 +67,7 @@ pub(super) fn settle(directory: &DiskPath, known: Known) -> io::Result<Vec<u8>> 
     Ok(last)
 }
 
-/// Cuts off what follows the whole records, if it was never synced. Refuses to lose anything that was. Returns what
-/// is left.
+/// Truncates a segment after its last valid record, and returns the remaining bytes. Fails if synced data would be lost.
 fn cut_torn(segment: &DiskPath, begins: u64, synced: Option<u64>) -> io::Result<Vec<u8>> {
     let mut bytes = segment.read()?;
     let stopped = segment::records(&bytes).find_map(|(at, record)| Some((at, record.err()?)));
@@ -152,14 +151,14 @@ mod tests {
         }
     }
 
-    /// What a disk writes whole or not at all.
+    /// The unit that a disk writes atomically.
     const SECTOR_BYTES: usize = 512;
 
     fn id(index: u64) -> StoredLogId {
         StoredLogId { term: 1, index }
     }
 
-    /// Entries as they lie in a segment, of a page each.
+    /// Returns the encoded records of `count` entries, each with one page.
     fn entries(count: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         for index in 0..count {
@@ -171,7 +170,7 @@ mod tests {
         bytes
     }
 
-    /// Settles segments that hold these bytes; returns what they hold then, or the refusal. One that is removed holds nothing.
+    /// Runs `settle` on segments with these bytes. Returns their bytes afterwards (none if removed), or the error.
     fn settled(
         segments: &[(u64, &[u8])],
         synced: Option<u64>,
@@ -219,7 +218,7 @@ mod tests {
         }
     }
 
-    /// A length that changed may point behind the end of the file, as that of a record does that was being written.
+    /// A corrupt length may point past the end of the file, and so look like a torn write.
     #[test]
     fn no_bit_of_what_was_synced_may_change_and_no_byte_of_it_be_missing() {
         let synced = entries(2);

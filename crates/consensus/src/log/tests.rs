@@ -19,7 +19,7 @@ use crate::delta::tests::{golden_payloads, seeded, update};
 use crate::offline::log_check::check_log;
 use crate::testing::transaction;
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
 /// A log with small segments, in a node's directory.
@@ -40,7 +40,7 @@ impl Log {
             std::fs::write(home.path().join(name), bytes).unwrap();
         }
         let mut found = check_log(home.path(), NodeId(1)).findings;
-        // There is no `applied`, which would say that entries may be purged.
+        // Ignore findings about the `applied` file. It would justify purged entries, but these tests do not write it.
         found
             .retain(|found| found.severity == Severity::Damage && !found.path.ends_with("applied"));
         assert_eq!(found, []);
@@ -107,7 +107,7 @@ impl Log {
         segment::salt(&std::fs::read(last).unwrap()).unwrap()
     }
 
-    /// One whose open segment is a reused file, in which new records line up with old ones.
+    /// A log whose open segment is a reused file, in which new records line up with old ones.
     fn reused() -> Self {
         let mut log = Self::on(&Disk::new());
         // From here on all state records are of one size.
@@ -167,7 +167,7 @@ fn without_the_synced_offset_old_bytes_are_still_told_from_a_damaged_record() {
     assert!(refused.to_string().contains("nothing tells"), "{refused}");
 }
 
-/// Each flush is cut short by a power failure in several ways, and some lives go on from one of them.
+/// Simulates several power failures during each flush, and sometimes continues from the crashed state.
 #[test]
 fn whatever_sectors_of_a_flush_reach_the_disk_the_log_keeps_what_was_durable() {
     check_power_failures(Log::on(&Disk::new()));
@@ -207,7 +207,7 @@ fn check_power_failures(mut log: Log) {
             "the process is killed"
         );
         if !before.keys().eq(after.keys()) {
-            // A segment began: that flush had several syncs.
+            // Skip a flush that started a new segment: it had several syncs.
             continue;
         }
         in_reused += usize::from(log.salt() != Salt::default());
@@ -263,7 +263,7 @@ fn a_segment_with_another_name_is_not_reused() {
     assert!(std::fs::read(&backup).unwrap() == bytes);
 }
 
-/// A reused segment as a file: read for ever, and written the same under the same salt.
+/// The golden file of a reused segment must stay readable, and be written identically with the same salt.
 #[test]
 fn the_golden_segment_of_version_2_is_read_and_written_the_same() {
     const SALT: Salt = Salt(0x5a17_ed01);
@@ -280,7 +280,7 @@ fn the_golden_segment_of_version_2_is_read_and_written_the_same() {
         (Record::State(state), SALT),
         (Record::Entry(id(9), blank.clone()), SALT),
         (Record::Committed(id(9)), SALT),
-        // What the file held before.
+        // A stale record from the file's previous use.
         (Record::Entry(id(10), blank.clone()), Salt::default()),
     ] {
         record.encode(salt, &mut written).unwrap();
@@ -317,7 +317,7 @@ fn the_golden_segment_of_version_3_is_read_and_written_the_same() {
     assert_eq!(Log::on(&Disk::from([(name, golden)])).entries(), entries);
 }
 
-/// A follower that is behind reads in batches, and asks for each again.
+/// The log is read in batches for a lagging follower, and a batch may be requested again.
 #[test]
 fn reading_deltas_in_order_passes_a_segment_once_and_bounds_count_whole_pages() {
     const COUNT: u64 = 6000;
@@ -479,7 +479,7 @@ fn a_stop_leaves_only_the_state_once_all_entries_are_purged() {
         assert_eq!(opened.state(), log.state());
         assert_eq!(opened.bytes() < 200, purged == 999);
     }
-    // A crash came before the old segment lost its name.
+    // Simulate a crash before the old segment was removed.
     std::fs::rename(backup, first).unwrap();
     let (log, _) = open_log(&options).unwrap();
     assert_eq!(log.state().purged, Some(entries[999].0));

@@ -21,13 +21,13 @@ use crate::consensus::{DynInner, SharedInner};
 use crate::types::{Cell, LogId, Membership};
 use crate::{Consensus, Member};
 
-/// Pause before a change is tried again that was refused because the lease was stale.
+/// Pause before retrying a membership change that was refused because the lease was stale.
 const TRY_AGAIN: Duration = Duration::from_millis(20);
 
 impl Consensus {
     /// Adds a node as a learner. Does nothing if the cell has this member already.
     ///
-    /// The caller must know that the id was never another node's: the membership forgets nodes that have left.
+    /// The caller must ensure that the id was never another node's: the membership keeps no record of nodes that have left.
     pub async fn add_learner(
         &self,
         node: NodeId,
@@ -51,8 +51,8 @@ impl Consensus {
     /// Promotes the learners `add` to voters and removes the nodes `remove`, in one step. Does nothing if that is so
     /// already.
     ///
-    /// If the leader is to be removed, it transfers the leadership and names its successor, which the caller can ask
-    /// again. A removed leader would never learn the outcome of its last proposals.
+    /// If the leader is to be removed, it transfers the leadership and returns its successor, where the caller can retry. A removed
+    /// leader would never learn the outcome of its last proposals.
     pub async fn change_voters(
         &self,
         add: BTreeSet<NodeId>,
@@ -223,7 +223,7 @@ impl Consensus {
             .last()
             .is_some_and(|v| v.contains(&self.inner.node.0));
         if !stays {
-            // See `change_voters`.
+            // A leader that is being removed transfers the leadership first. See `change_voters`.
             let nobody = BTreeSet::new();
             let handed_over = self.transfer_locked(None, &nobody, HOLD_MAX);
             match timeout(HOLD_MAX, handed_over).await {

@@ -26,19 +26,19 @@ pub struct Members {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
     pub node: NodeId,
-    /// Base URL under which the others reach it.
+    /// Base URL at which the other members reach this node.
     pub address: String,
-    /// The incarnation that it had when it was added.
+    /// The incarnation that the node had when it was added.
     pub incarnation: Incarnation,
-    /// Whether it votes before or after the change that is under way. If not, it is a learner.
+    /// Whether the node is a voter, in either half of a joint configuration. If not, it is a learner.
     pub voter: bool,
-    /// The last entry that it is known to have. Only the leader knows this.
+    /// The last entry that the node is known to have. Set only on the leader.
     pub matched: Option<LogIndex>,
-    /// The time since its last response. Only the leader knows this, and only of others that have responded.
+    /// The time since the node's last response. Set only on the leader, for other nodes that have responded.
     pub silent: Option<Duration>,
 }
 
-/// Why the cell did not change, or is not known to have.
+/// Why a membership change or leadership transfer failed, or has an unknown outcome.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MembershipError {
     /// Nothing was done: this node does not lead.
@@ -79,7 +79,7 @@ impl Consensus {
     /// Whether the cell has other voters.
     pub fn has_other_voters(&self) -> bool {
         let server = self.inner.server.borrow_watched();
-        // `voter_ids` would collect them first, and every read calls this.
+        // Avoid `voter_ids`, which allocates: every read calls this function.
         let configs = server.membership_config.membership().get_joint_config();
         configs.iter().flatten().any(|id| *id != server.id)
     }

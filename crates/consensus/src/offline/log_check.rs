@@ -1,13 +1,12 @@
 //! Checks the log of a stopped voter, without changing it.
 //!
-//! It decodes every record of every segment and checks what a start checks: CRCs, no gap between segments, consecutive
-//! entries, and terms and votes that never go back. A start stops at the first bad record, while this continues behind
-//! it. It also decodes every delta, and counts those that damage has made useless.
+//! It decodes every record of every segment and runs the same checks as startup: CRCs, no gap between segments, consecutive entries,
+//! and terms and votes that never go back. Startup stops at the first bad record, while this check continues past it. It also decodes
+//! every delta, and counts those that damage has made useless.
 //!
-//! Everything that was synced must be there: all bytes up to the offset in `log.synced`, a log at all if `applied`
-//! names an entry, and all entries that were not purged. A torn end behind that is no damage, because the next start
-//! cuts it off. Without `log.synced`, a record counts as unfinished, rather than as having a damaged length, if no
-//! record follows it.
+//! Everything that was synced must be there: all bytes up to the offset in `log.synced`, a log at all if `applied` names an entry,
+//! and all entries that were not purged. A torn end after the synced part is not damage, because the next start cuts it off. Without
+//! `log.synced`, a record counts as unfinished, rather than as having a damaged length, if no record follows it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,9 +25,9 @@ use crate::log::{LogState, Record, Salt, segment, synced};
 use crate::state_machine::applied::Applied;
 use crate::types::Membership;
 
-/// How far behind a bad record the next one is searched. No record is that long.
+/// How far past a bad record to search for the next valid one. No record is that long.
 const LOOK_AHEAD: usize = 8 << 20;
-/// Most offsets at which decoding is tried in that search.
+/// The most offsets at which decoding is tried in the search for the next valid record.
 const TRIES_MAX: usize = 4096;
 
 /// The result of checking a log and the file `applied` beside it.
@@ -36,7 +35,7 @@ const TRIES_MAX: usize = 4096;
 pub(crate) struct LogReport {
     /// The findings, in the order of the files.
     pub(crate) findings: Vec<Finding>,
-    /// Records that are whole.
+    /// The number of valid records.
     pub(crate) records: u64,
     /// Bytes of all segments.
     pub(crate) bytes: u64,
@@ -116,7 +115,7 @@ struct LogScan {
     state: LogState,
     /// The newest membership.
     membership: Option<Membership>,
-    /// The last entry before the first segment, if that says so.
+    /// The last entry before the first segment, according to that segment's state record.
     before: Option<StoredLogId>,
     /// Whether `state` is known. After damage it is not, until the next state record.
     is_known: bool,
@@ -130,7 +129,7 @@ fn scan_log(log: &DiskPath, applied: Option<&Applied>, report: &mut LogReport) -
     let synced_end = synced(log, report);
     let mut files = match segment::list(log) {
         Ok(segments) => segments,
-        // A node that was made and never started, or one that lost its log.
+        // No log directory: the node was created but never started, or it lost its log.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(error) => {
             report.findings.push(Finding::unread(log, &error));
@@ -179,7 +178,7 @@ fn scan_log(log: &DiskPath, applied: Option<&Applied>, report: &mut LogReport) -
     scan
 }
 
-/// Drops from the list what a start removes: last segments whose first record was never synced.
+/// Drops from `files` the segments that startup would remove: trailing ones whose first record was never synced.
 fn drop_unfinished_segments(
     files: &mut Vec<(u64, DiskPath)>,
     synced: Option<u64>,
@@ -259,7 +258,7 @@ fn synced(log: &DiskPath, report: &mut LogReport) -> Option<u64> {
 }
 
 impl LogScan {
-    /// Forgets the state of the log, because some records cannot be read.
+    /// Marks the state of the log as unknown, because some records cannot be read.
     fn lost(&mut self) {
         self.state = LogState::default();
         self.is_known = false;
@@ -270,9 +269,9 @@ impl LogScan {
 struct SegmentScan<'a> {
     path: &'a DiskPath,
     bytes: &'a [u8],
-    /// The offset of its first byte.
+    /// The segment's offset in the log.
     begins: u64,
-    /// The salt of its first whole record.
+    /// The salt of the segment's first valid record.
     salt: Option<Salt>,
     is_last: bool,
     is_first: bool,
@@ -366,7 +365,7 @@ pub(crate) fn looks_unfinished(rest: &[u8], salt: Option<Salt>, error: &io::Erro
     (is_short || segment::is_unused(rest, salt)) && next_record(rest, salt).is_none()
 }
 
-/// Where the next whole record begins, behind the first byte.
+/// Returns the offset of the next valid record, searching from the second byte.
 pub(crate) fn next_record(bytes: &[u8], mut salt: Option<Salt>) -> Option<usize> {
     let near = &bytes[..bytes.len().min(LOOK_AHEAD)];
     let starts = near.windows(4).enumerate().skip(1);

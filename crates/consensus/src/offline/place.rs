@@ -1,7 +1,7 @@
 //! Reads an entry of a salvaged log again.
 //!
-//! A recovery reads one database after the other, each in the order of the log. A delta needs only the earlier ones of
-//! its database and segment, its *chain*. So one decoder serves a whole log, and passes each delta once.
+//! A recovery reads one database after the other, each in the order of the log. A delta needs only the earlier ones of its database
+//! and segment, its *chain*. So one decoder serves a whole log, and applies each delta once.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,7 +18,7 @@ use crate::delta::{Decoder, Delta};
 use crate::entry::Proposal;
 use crate::log::Record;
 
-/// Where the record of an entry lies.
+/// The location of an entry's record in the log's files.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     pub(super) path: Arc<DiskPath>,
@@ -26,16 +26,16 @@ pub(crate) struct Place {
     pub(super) chains: Arc<Mutex<Chains>>,
 }
 
-/// Where the deltas of one log lie.
+/// The locations of one log's deltas, by segment and database.
 #[derive(Debug, Default)]
 pub(super) struct Chains {
     all: HashMap<Chain, Vec<Range<usize>>>,
     decoder: Decoder,
-    /// The chain that was read last, and how many of its deltas the decoder has taken.
+    /// The chain that was read last, and how many of its deltas the decoder has applied.
     taken: Option<(Chain, usize)>,
 }
 
-/// A segment and a database.
+/// Identifies a chain of deltas that depend on each other: those of one database in one segment.
 type Chain = (Arc<DiskPath>, LocalId);
 
 impl Place {
@@ -43,7 +43,7 @@ impl Place {
         self.bytes.len() as u64
     }
 
-    /// Notes that the next delta of this database lies here.
+    /// Appends this location to the database's chain of deltas in this segment.
     pub(super) fn add_to_chain(&self, database: LocalId) {
         let all = &mut self.chains.lock().all;
         let chain = all.entry((Arc::clone(&self.path), database));
@@ -75,7 +75,7 @@ impl Place {
         let taken = taken.filter(|(last, count)| *last == chain && *count <= before);
         for bytes in &deltas[taken.map_or(0, |(_, count)| count)..before] {
             if let Record::Delta(_, earlier) = record_at(file, bytes)? {
-                // The salvage has reported those that lack a page. The CRC shows whether this one needs it.
+                // Ignore errors, which the salvage has reported. If the requested delta is affected, its CRC check fails.
                 let _ = chains.decoder.skip(&earlier);
             }
         }

@@ -1,4 +1,4 @@
-//! Finds the transactions that the logs of the surviving voters lead to.
+//! Finds the transactions to replay from the logs of the surviving voters.
 //!
 //! # Which entries count
 //!
@@ -6,16 +6,15 @@
 //! acknowledged, and all of them are replayed. If one was not acknowledged, its client never learned the outcome, and
 //! such a write may take effect. A new leader does the same.
 //!
-//! Where two logs differ, the later term counts: its leader was elected by a majority, so its log had every
-//! acknowledged entry. An entry is dropped if another log has a later term at or before its index, unless its own log
-//! knows that it is committed. It is also dropped if its term is later than that of a committed entry at or behind its
-//! index.
+//! Where two logs differ, the later term wins: its leader was elected by a majority, so its log had every acknowledged entry. An
+//! entry is dropped if another log has a later term at or before its index, unless its own log marks it as committed. It is also
+//! dropped if its term is later than that of a committed entry at or after its index.
 //!
 //! # Which transactions count
 //!
-//! The remaining entries go through the steps of the state machine: chunks are reassembled, and a transaction that does
-//! not begin at the position of its database changes nothing. The positions come from the voters' manifests. Before the
-//! first manifest and behind a gap they are unknown, so every transaction is kept until the next manifest refutes it.
+//! The remaining entries go through the steps of the state machine: chunks are reassembled, and a transaction that does not begin at
+//! the position of its database changes nothing. The positions come from the voters' manifests. Before the first manifest and after a
+//! gap they are unknown, so every transaction is kept until the next manifest refutes it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -34,7 +33,7 @@ use crate::entry::interleaved_reassembly::{InterleavedReassembly, OwnCommand};
 use crate::entry::reassembly::{Reassembled, Reassembly};
 use crate::{Command, Disk, LogIndex, Manifest};
 
-/// What the logs of some voters of one cell say together.
+/// The merged content of the logs of some voters of one cell.
 #[derive(Debug, Default)]
 pub struct Replay {
     /// The transactions of each database, in the order of the log.
@@ -43,7 +42,7 @@ pub struct Replay {
     pub positions: HashMap<LocalId, Vec<Position>>,
     /// A sentence for each gap that may hide transactions of any database.
     pub gaps: Vec<String>,
-    /// Whether the logs of a majority of the voters are there and have a sound end.
+    /// Whether the logs of a majority of the voters are present, with no data lost at their ends.
     pub has_majority: bool,
 }
 
@@ -51,7 +50,7 @@ pub struct Replay {
 #[derive(Clone, Debug)]
 pub struct LoggedTransaction {
     pub header: TransactionHeader,
-    /// Whether a voter knew that it is committed.
+    /// Whether any voter's log marks the transaction as committed.
     pub is_committed: bool,
     body: Body,
 }
@@ -59,12 +58,12 @@ pub struct LoggedTransaction {
 #[derive(Clone, Debug)]
 enum Body {
     Entry(Place),
-    /// The transaction came in chunks, and lies in an unnamed file.
+    /// The transaction was reassembled from chunks into an unnamed file.
     Joined(Transaction),
 }
 
 impl LoggedTransaction {
-    /// Reads its pages.
+    /// Reads the whole transaction record, with its pages.
     pub fn read(&self) -> io::Result<Transaction> {
         match &self.body {
             Body::Joined(transaction) => Ok(transaction.clone()),
@@ -153,7 +152,7 @@ impl Replay {
         let end = ids.max().flatten().map_or(0, |last| last.index + 1);
         let mut explained: Vec<u64> = entries.range(first..).map(|(index, _)| *index).collect();
         for (index, (database, position)) in logs.iter().flat_map(|log| log.hints.range(first..)) {
-            // The damage may be in the database's UUID.
+            // Trust a damaged entry's hint only for a known database: the id itself may be corrupt.
             let is_known =
                 self.transactions.contains_key(database) || self.positions.contains_key(database);
             if is_known && *index < end && !entries.contains_key(index) {
@@ -173,7 +172,7 @@ impl Replay {
         let voters = logs.iter().map(|log| log.voters).max().unwrap_or(0);
         let sound = logs.iter().filter(|log| log.lost_bytes == 0);
         self.has_majority = voters > 0 && sound.count() > voters / 2;
-        // A delta's length differs from log to log, so only the least that it can be accounts for lost bytes.
+        // A delta's length differs between logs, so count only its minimum length against the lost bytes.
         let has_deltas = logs.iter().any(|log| log.has_deltas);
         let least = if has_deltas {
             TRANSACTION_BYTES_MIN
@@ -188,7 +187,7 @@ impl Replay {
             let after = log.state.last.map_or(0, |last| last.index + 1);
             let later = entries.range(after.max(first)..);
             let found: u64 = later.map(|(_, entry)| length(entry)).sum();
-            // A manifest stands for entries of unknown length.
+            // The entries that a manifest covers have unknown lengths, so count the minimum for each.
             let found = found + first.saturating_sub(after) * least;
             let is_made_up_for =
                 found > 0 && found + least > log.lost_bytes || self.has_majority && end > after;

@@ -1,8 +1,8 @@
 //! Reads whatever is left of a voter's log. It writes nothing, and keeps only an index of the entries in memory.
 //!
-//! As at a start, a bad record behind the offset in `log.synced` is a torn end. Any other is damage: reading continues
-//! at the next sound record, and [`super::replay`] judges what the gap costs. A delta that needs a damaged record is
-//! lost too, but still names its database and position.
+//! As at startup, a bad record after the offset in `log.synced` is a torn end. Any other is damage: reading continues at the next
+//! valid record, and [`super::replay`] determines what is lost. A delta that needs a damaged record is lost too, but still names its
+//! database and position.
 //!
 //! A crash neither removes nor damages `log.synced`. Without that file, a log that ends within a record may have been
 //! cut anywhere.
@@ -38,11 +38,11 @@ pub(crate) const TRANSACTION_BYTES_MIN: u64 = (ENTRY_FRAME_BYTES + delta::HEADER
 pub struct SalvagedLog {
     pub(crate) entries: BTreeMap<u64, Entry>,
     pub(crate) state: LogState,
-    /// Where the databases stood at the last persist.
+    /// The positions of the databases at the last persist.
     pub(crate) manifest: Option<Manifest>,
     /// How many voters the newest membership has.
     pub(crate) voters: usize,
-    /// What damaged entries still say of their transactions, by index. No CRC proves it.
+    /// The database and position read from each damaged entry, by log index. No CRC verifies them.
     pub(crate) hints: BTreeMap<u64, (LocalId, Position)>,
     /// Bytes after the last entry that were synced and cannot be read.
     pub(crate) lost_bytes: u64,
@@ -117,7 +117,7 @@ impl SalvagedLog {
         &self.damage
     }
 
-    /// Where a database stood at the last persist.
+    /// The position of a database at the last persist.
     pub fn persisted(&self, database: LocalId) -> Option<Position> {
         self.manifest.as_ref()?.positions.get(&database).copied()
     }
@@ -127,7 +127,7 @@ impl SalvagedLog {
         read.map_err(|error| self.damage.push(text(error))).ok()
     }
 
-    /// Reads the newer manifest of `chain` and `applied`.
+    /// Reads the manifests in the files `chain` and `applied`, and keeps the newer one.
     fn read_manifest(&mut self, directory: &DiskPath) {
         let path = directory.join(APPLIED);
         let applied = self.or_damage(&path, Applied::read(&path));
@@ -148,7 +148,7 @@ impl SalvagedLog {
         }
     }
 
-    /// `synced` counts from the beginning of this segment.
+    /// Indexes the readable records of one segment. `synced` is relative to the segment's start.
     fn read_segment(
         &mut self,
         path: &Arc<DiskPath>,
@@ -234,14 +234,14 @@ impl SalvagedLog {
                         Kind::Chunk
                     }
                 };
-                // The record that truncated them may be damaged.
+                // Drop any entries from this index on: the record that truncated them may be damaged.
                 self.forget_from(id.index);
                 let term = id.term;
                 self.entries.insert(id.index, Entry { term, kind, place });
-                // From here on the gap shows in the indexes.
+                // Earlier lost bytes now show as a gap in the log indexes.
                 self.lost_bytes = 0;
             }
-            // It could not be decoded.
+            // A delta gets here only if it could not be decoded.
             Record::Delta(id, delta) => {
                 self.forget_from(id.index);
                 self.hints
@@ -249,7 +249,7 @@ impl SalvagedLog {
                 self.lost_bytes = 0;
             }
             Record::Truncated(kept) => self.forget_from(kept.map_or(0, |kept| kept.index + 1)),
-            // A voter that installs a snapshot purges entries that it never had, and keeps none that differ.
+            // This purge is from a snapshot install. Uncommitted entries up to it may conflict with the snapshot: drop them.
             Record::Purged(id)
                 if self
                     .entries

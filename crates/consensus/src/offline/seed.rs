@@ -25,7 +25,7 @@ pub const SEED_INDEX: LogIndex = LogIndex(0);
 /// Creates the log and `applied` for a cell of `member` alone, whose databases are at the positions of `manifest`. The
 /// cell's terms are later than `term`.
 ///
-/// It removes any earlier log. The caller must know that no other node has heard of that one.
+/// It removes any earlier log. The caller must ensure that no other node has seen that log.
 pub async fn seed_log(
     config: &ConsensusConfig,
     disk: &Disk,
@@ -76,7 +76,7 @@ pub async fn seed_log(
     })
 }
 
-/// Removes `applied` first, because it implies that there is a log.
+/// Removes the log's files. `applied` goes first, because it implies that there is a log.
 fn remove(applied: &DiskPath, log: &DiskPath) -> io::Result<()> {
     let gone = |removed: io::Result<()>| match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

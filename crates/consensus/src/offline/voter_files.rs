@@ -17,7 +17,7 @@ use crate::Manifest;
 pub struct VoterFiles {
     /// The findings, in the order of the files.
     pub findings: Vec<Finding>,
-    /// Whole records of the log.
+    /// The number of valid records in the log.
     pub records: u64,
     /// Bytes of the log.
     pub log_bytes: u64,
@@ -50,8 +50,7 @@ pub fn inspect(directory: &DiskPath, node: NodeId) -> VoterFiles {
     }
 }
 
-/// `chain` is written before `applied`, which holds a copy of it. So it must exist, and must not be older than that
-/// copy.
+/// Checks that the manifest file `chain` exists and is not older than its copy in `applied`, which is written later.
 fn check_not_older(path: &DiskPath, stored: Option<&Manifest>, manifest: &[u8]) -> Option<Finding> {
     let least = Manifest::decode(manifest).ok()?.index;
     let expected = format!("one of entry {least:?} or later, as `applied` has it");

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::outcome::{Promise, Proposed};
 
-/// One chunk's share in the outcome. If it is dropped, the chunk's outcome is unknown.
+/// Reports one chunk's outcome to its proposal. If it is dropped, the chunk's outcome is unknown.
 pub(crate) struct ChunkPromise<F: FnOnce(Proposed)> {
     shared: Option<Arc<Mutex<ChunkedOutcome<F>>>>,
 }
@@ -19,7 +19,7 @@ struct ChunkedOutcome<F: FnOnce(Proposed)> {
     promise: Option<Promise<F>>,
     /// Chunks without an outcome.
     open: usize,
-    /// The combined outcome of the other chunks. Its index is that of the last chunk.
+    /// The combined outcome of the chunks that have finished. Its index is that of the last chunk.
     so_far: Option<Proposed>,
 }
 

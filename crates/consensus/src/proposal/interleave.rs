@@ -35,7 +35,7 @@ impl Consensus {
         bytes > self.inner.interleave_from
     }
 
-    /// Records that a member reads interleaved chunks. The leader then need not ask it, and it may be down.
+    /// Records that a member supports interleaved chunks, so the leader need not query it, even while it is down.
     pub fn note_supports_interleaving(&self, member: Incarnation) {
         self.inner
             .kinds_read
@@ -75,7 +75,7 @@ impl Consensus {
         drop(self.inner.runtime.spawn(interleaving));
     }
 
-    /// Asks the members that are not yet known to read interleaved chunks.
+    /// Fails unless all members support interleaved chunks. Queries those whose support is not cached.
     async fn check_members_support_interleaving(&self) -> Result<(), TransportError> {
         let inner = &*self.inner;
         let membership = inner.metrics().membership_config;
@@ -142,7 +142,7 @@ impl Consensus {
                 committed += 1;
                 continue;
             }
-            // The chunks behind it continue nothing.
+            // The chunks in flight after the failed one have no effect. Wait for them before resending.
             for useless in sent {
                 let _ = useless.await;
             }
@@ -155,7 +155,7 @@ impl Consensus {
         }
     }
 
-    /// Proposes one chunk. It is cut on a thread that may block, because the command may lie in a file.
+    /// Proposes one chunk. Its data is copied on a thread that may block, because the command may lie in a file.
     async fn propose_chunk(
         &self,
         term: Term,

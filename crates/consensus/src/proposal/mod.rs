@@ -17,7 +17,7 @@ use crate::entry::chunk::split;
 use crate::types::{CommittedLeaderId, Completion};
 use crate::{Command, Consensus};
 
-/// What a command costs in flight besides its body, in bytes.
+/// The memory charged for a proposal in flight besides its body, in bytes.
 pub(crate) const OVERHEAD_BYTES: usize = 512;
 
 impl Consensus {
@@ -84,7 +84,7 @@ impl Consensus {
         }
     }
 
-    /// Takes a share of the budget. If the proposal is refused, it calls `done` and returns `None`.
+    /// Reserves budget for a proposal. If the proposal is refused, calls `done` and returns `None`.
     fn promise<F: FnOnce(Proposed)>(
         &self,
         term: Term,
@@ -96,7 +96,7 @@ impl Consensus {
             return None;
         }
         let inner = &*self.inner;
-        // A leader whose disk is slower than its followers' commits what it has not flushed.
+        // Limit unflushed bytes too: a leader with a slower disk than its followers' commits before its own flush.
         let lags = inner.log.unflushed_bytes() > inner.unflushed_bytes_max;
         let bytes = bytes + OVERHEAD_BYTES;
         let share = if lags {

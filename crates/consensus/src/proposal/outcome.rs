@@ -30,7 +30,7 @@ pub enum Refusal {
     /// This node leads, but no majority has confirmed that recently, or the leadership is being transferred.
     #[error("leadership is not confirmed at the moment")]
     Lease,
-    /// Too much is in flight. The caller may try again after some outcomes.
+    /// Too much is in flight. The caller may retry once some proposals have finished.
     #[error("{bytes} bytes in {count} proposals are in flight already")]
     Busy {
         /// Bytes in flight.
@@ -38,7 +38,7 @@ pub enum Refusal {
         /// Proposals in flight.
         count: u64,
     },
-    /// Some member is not known to read a command of this size.
+    /// Some member is not known to support a command of this size.
     #[error("a member of the cell does not say that it can read a command of this size")]
     Member,
     /// Consensus has stopped on this node.
@@ -48,7 +48,7 @@ pub enum Refusal {
 
 /// Calls back once: with the outcome, or with [`Proposed::Unknown`] when it is dropped.
 pub(crate) struct Promise<F: FnOnce(Proposed)> {
-    /// The callback and its share of the budget. The share is released before the callback runs.
+    /// The callback and the proposal's budget reservation, which is released before the callback runs.
     open: Option<(F, Share)>,
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn outcome(result: ClientWriteResult<Cell>) -> Proposed {
             index: LogIndex(written.log_id.index),
         },
         Err(ClientWriteError::ForwardToLeader(forward)) => Proposed::Refused(refusal(&forward)),
-        // It was appended here. The next leader may have it too, and commit it.
+        // The entry was appended here and then discarded. The next leader may still have it, and commit it.
         Err(ClientWriteError::LogEntryDiscarded(_)) => Proposed::Unknown,
         Err(
             error @ (ClientWriteError::ChangeMembershipError(_)

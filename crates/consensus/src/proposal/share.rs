@@ -7,10 +7,10 @@ use tidemark_host::budget::{Budget, Holder, Reservation};
 
 use super::outcome::Refusal;
 
-/// What one proposal has reserved.
+/// One proposal's reservations in the budget: a slot, and its bytes.
 pub(crate) type Share = [Reservation; 2];
 
-/// Takes `bytes` if they fit. A proposal that is larger than the whole pool passes when it is alone.
+/// Reserves a slot and `bytes` if they fit. A proposal larger than the whole pool is admitted if no other is in flight.
 pub(super) fn take(budget: &Budget, bytes: usize) -> Option<Share> {
     let one = budget.proposals.try_reserve(Holder::NODE, 1)?;
     let mut memory = Reservation::empty(budget.proposal_bytes.clone(), Holder::NODE);
@@ -18,7 +18,7 @@ pub(super) fn take(budget: &Budget, bytes: usize) -> Option<Share> {
     memory.grow_if(bytes, fits).then_some([one, memory])
 }
 
-/// Returns the refusal for a proposal that got no share.
+/// Returns the refusal for a proposal that does not fit into the budget.
 pub(super) fn busy(budget: &Budget) -> Refusal {
     Refusal::Busy {
         bytes: budget.proposal_bytes.used() as u64,

@@ -26,7 +26,7 @@ impl RestoredRequests {
         self.insert(request, outcome);
     }
 
-    /// Adds those of these requests that it lacks. They led to `position`, or to states before it.
+    /// Adds the `requests` that are not present yet. They committed at or before `position`.
     pub fn add_missing(&mut self, requests: &[RequestId], position: Position, at_ms: u64) {
         let known: HashSet<_> = self.0.keys().map(|(_, _, request)| *request).collect();
         for request in requests.iter().filter(|it| !known.contains(it)) {
@@ -58,12 +58,12 @@ impl RestoredRequests {
         }
     }
 
-    /// Keeps the requests that led to these positions.
+    /// Keeps only the requests whose position satisfies `keep`.
     pub fn retain(&mut self, keep: impl Fn(Position) -> bool) {
         self.0.retain(|_, outcome| keep(outcome.position));
     }
 
-    /// Makes them the durable table of the database in this directory.
+    /// Saves the requests as the request table of the database in this directory.
     pub fn save(self, directory: &DiskPath) -> io::Result<()> {
         let mut table = RequestTable::default();
         for ((_, _, request), outcome) in self.0 {

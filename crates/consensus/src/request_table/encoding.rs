@@ -1,4 +1,4 @@
-//! The bytes of a request table. They are written and read in pieces, because a table can have 80 MB.
+//! The encoding of a request table. It is streamed, because a table can have 80 MB.
 
 use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read, Write};
@@ -28,7 +28,7 @@ impl EncodedTable {
         Some(Self(bytes))
     }
 
-    /// Passes its requests to `add`, oldest first.
+    /// Passes the table's requests to `add`, oldest first.
     pub(super) fn for_each(&self, add: impl FnMut(RequestId, CommittedRequest)) {
         decode(&self.0[..], add).expect("the bytes were checked");
     }
@@ -89,7 +89,7 @@ pub(super) fn decode(
         let (position, at_ms) = (get_position(&mut record), record.get_u64_le());
         let length = record.get_u32_le() as usize;
         demand(length <= ANSWERS_BYTES_MAX)?;
-        // A damaged length must not take more memory than there are bytes.
+        // Read in steps, so that a corrupt length cannot allocate more memory than the input has bytes.
         let mut answer = Vec::new();
         for start in (0..length).step_by(ANSWER_BYTES_MAX) {
             answer.reserve_exact(ANSWER_BYTES_MAX.min(length - start));

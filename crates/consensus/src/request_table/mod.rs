@@ -1,14 +1,14 @@
-//! The committed requests of a database and their answers. With this table, a write that is retried counts once.
+//! The committed requests of a database and their answers. With this table, a write that is retried takes effect once.
 //!
 //! The table is part of the replicated state. Every transaction record names its request and carries its answer, and
 //! every voter fills its table in log order. The file `requests` is written before the log is purged, so the file and the
 //! rest of the log always give the whole table.
 //!
-//! A request stays for at least 15 minutes, unless [`COUNT_MAX`] others follow it. Its answer stays until younger
-//! answers fill [`ANSWERS_BYTES_MAX`], or the node lacks the memory. A later retry is a new request, unless it states its age.
+//! A request stays for at least 15 minutes, unless [`COUNT_MAX`] others follow it. Its answer stays until newer answers fill
+//! [`ANSWERS_BYTES_MAX`], or the node lacks the memory. A later retry is a new request, unless it states its age.
 //!
-//! A node that lacks the memory for the requests themselves moves the oldest ones to a temporary file ([`spill`]). It forgets
-//! those many at a time, and so a little later than other voters.
+//! A node that lacks the memory for the requests themselves moves the oldest ones to a temporary file ([`spill`]). It evicts spilled
+//! requests in batches, and so a little later than other voters.
 //!
 //! # Age
 //!
@@ -19,9 +19,9 @@
 //! age = sum of min(max(0, stamp - stamp before), STEP_MAX_MS), over the requests after it
 //! ```
 //!
-//! A jump forward ages the requests by at most one step, and [`AGE_MAX_MS`] has a minute to spare for such jumps. A jump back does not age
-//! them. If requests are rarer than one per step, each stays until `AGE_MAX_MS / STEP_MAX_MS` others have followed. The
-//! table alone gives all ages, so no voter forgets a request before the same log index.
+//! A jump forward ages the requests by at most one step, and [`AGE_MAX_MS`] has a minute to spare for such jumps. A jump back does
+//! not age them. If requests are rarer than one per step, each stays until `AGE_MAX_MS / STEP_MAX_MS` others have followed. The table
+//! alone gives all ages, so no voter evicts a request before the same log index.
 
 mod after_recovery;
 mod encoding;
@@ -51,28 +51,28 @@ use self::spill::{Part, Spill};
 use crate::entry::command::TABLE_MAGIC as MAGIC;
 use crate::offline::voter_files::inspect_file;
 
-/// Requests remembered per database.
+/// The most requests kept per database.
 const COUNT_MAX: usize = 1_000_000;
-/// Requests that a database keeps in memory without asking the node's budget.
+/// Requests that a database may always keep in memory, even if the node's budget is exhausted.
 const COUNT_FREE: usize = 1024;
 /// The memory that a request takes, without its answer.
 const REQUEST_BYTES: usize = 130;
-/// The most requests that are spilled at once. The retry of one reads them all.
+/// The most requests in one spilled part. Looking up one of them reads the whole part.
 const PART_COUNT_MAX: usize = 16 << 10;
 /// Bytes of answers kept per database.
 const ANSWERS_BYTES_MAX: usize = 32 << 20;
-/// Bytes of answers that a database keeps without asking the node's budget.
+/// Bytes of answers that a database may always keep, even if the node's budget is exhausted.
 const ANSWERS_BYTES_FREE: usize = 64 << 10;
-/// The age at which a request is forgotten.
+/// The age at which a request is evicted.
 const AGE_MAX_MS: u64 = 16 * 60 * 1000;
-/// The most time that counts between two requests. It bounds the effect of a clock that jumps. With a shorter step,
-/// thousands of rarely written databases would each keep more answers than data.
+/// The most that the time between two requests adds to the age of older ones. It bounds the effect of a clock that jumps. With a
+/// shorter step, thousands of rarely written databases would each keep more answers than data.
 const STEP_MAX_MS: u64 = 10_000;
 
 const FILE: &str = "requests";
 /// The file of a peer's table, until it replaces ours.
 const FETCHED: &str = "requests-fetched";
-/// The size of the largest file.
+/// The maximum size of an encoded request table.
 pub const TABLE_BYTES_MAX: usize =
     MAGIC.len() + 4 + COUNT_MAX * RECORD_BYTES + ANSWERS_BYTES_MAX + 4;
 
@@ -89,7 +89,7 @@ pub fn adopt_fetched(directory: &DiskPath) -> io::Result<()> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedRequest {
     pub position: Position,
-    /// The `result` array that the client got, if it was short and young enough to keep.
+    /// The `result` array that the client got, if it was small and recent enough to keep.
     pub answer: Option<Bytes>,
     /// The timestamp of the record, by the clock of the leader that made it.
     at_ms: u64,
@@ -104,7 +104,7 @@ impl CommittedRequest {
         let (header, answer) = (transaction.header(), transaction.answer());
         Self {
             position: header.next,
-            // A copy: the answer alone would keep the whole record, pages and all, in memory.
+            // Copy the answer: a slice would keep the whole record and its pages in memory.
             answer: (!answer.is_empty()).then(|| Bytes::copy_from_slice(&answer)),
             at_ms: header.proposed_at_ms,
         }
@@ -116,35 +116,35 @@ type Request = (RequestId, CommittedRequest);
 /// The committed requests of one database.
 #[derive(Debug, Default)]
 pub struct RequestTable {
-    /// The requests before those of `order`, oldest first.
+    /// The older requests that were spilled to temporary files, oldest first.
     spilled: VecDeque<Arc<Part>>,
     /// The requests in memory. They are in commit order, oldest first.
     order: SharedQueue<Request>,
-    /// The number of each in `order`. A hash table would stop the writer whenever it doubles.
+    /// Maps each request id to its number in `order`. A hash table would stall the writer whenever it resizes.
     numbers: BTreeMap<RequestId, usize>,
     /// The age of the oldest request in memory.
     age_ms: u64,
-    /// The age that the first request of all would have by now.
+    /// The table's logical clock: the age that the first request ever added would have by now.
     elapsed_ms: u64,
-    /// No answer is kept before this number: the oldest answers go first.
+    /// Requests before this number have no answer, because the oldest answers are evicted first.
     answered_from: usize,
     answers_bytes: usize,
     memory: Option<Memory>,
     /// The file has the requests before this number.
     saved: usize,
-    /// From this number on, positions never go back. A replay of the log can add requests again that were forgotten.
+    /// From this number on, positions never decrease. A log replay can add evicted requests again, out of order.
     sorted_from: usize,
 }
 
-/// The part of a node's budget that the table of an open database has.
+/// The budget reservations and the spill file of an open database's request table.
 #[derive(Debug)]
 struct Memory {
     answers: Reservation,
     requests: Reservation,
-    /// What it keeps without asking. It counts among the open databases, which close if they take too much.
+    /// The memory that is always allowed. It is charged to the pool of open databases, which close if they use too much.
     unasked: Reservation,
     spill: Spill,
-    /// After a failure to spill, the next try waits for the request of this number.
+    /// After a failed spill, the request number at which to retry.
     spill_again_at: usize,
 }
 
@@ -158,12 +158,12 @@ impl RequestTable {
         Self::load_into(Self::default, directory)
     }
 
-    /// Reads the table of a database that opens. It takes only the memory that the budget has room for.
+    /// Reads the table when a database opens, using only as much memory as the budget allows.
     pub fn open(directory: &DiskPath, budget: &Budget, database: LocalId) -> io::Result<Self> {
         Self::load_into(|| Self::empty(directory, budget, database), directory)
     }
 
-    /// Returns an empty table that spills into a database's directory what the budget has no room for.
+    /// Returns an empty table that spills to a database's directory when the budget is exhausted.
     pub fn empty(directory: &DiskPath, budget: &Budget, database: LocalId) -> Self {
         let holder = Holder::of(database);
         Self {
@@ -255,7 +255,7 @@ impl RequestTable {
         self.saved = end;
     }
 
-    /// Returns the outcome of an earlier try. It blocks if that is in a temporary file.
+    /// Returns the outcome of an earlier try of the request. Blocks if the request was spilled to a file.
     pub fn get(&self, request: &RequestId) -> io::Result<Option<CommittedRequest>> {
         if let Some(number) = self.numbers.get(request) {
             return Ok(Some(self.order[*number].1.clone()));
@@ -263,7 +263,7 @@ impl RequestTable {
         spill::find(&self.spilled, request)
     }
 
-    /// Returns how far back the table reaches at least, if it has so many requests that it forgets them before their time.
+    /// If the table is full, and so evicts requests early, returns the minimum time span that it still covers.
     pub fn span_if_full(&self) -> Option<Duration> {
         let count = self.order.numbers().end - self.first_number();
         let oldest = self.spilled.front();
@@ -334,7 +334,7 @@ impl RequestTable {
         self.answered_from += 1;
     }
 
-    /// Forgets the answers that the budget has no room for, and spills such requests.
+    /// Evicts answers and spills requests until the table fits into the budget.
     fn fit(&mut self) {
         while let Some(memory) = &mut self.memory
             && !resize(
@@ -344,7 +344,7 @@ impl RequestTable {
         {
             self.forget_oldest_answer();
         }
-        // A table that spills keeps more the larger it is, so that it has few parts to search.
+        // A larger table keeps more requests in memory, so that it has few spilled parts to search.
         let kept = (self.order.numbers().end - self.first_number()) / 32;
         while let Some(memory) = &mut self.memory
             && !resize(
@@ -391,13 +391,13 @@ impl RequestTable {
     }
 }
 
-/// Makes a reservation this large if there is room, and returns whether it is.
+/// Tries to resize a reservation to `bytes`. Returns whether that succeeded.
 fn resize(memory: &mut Reservation, bytes: usize) -> bool {
     memory.shrink(memory.amount().saturating_sub(bytes));
     memory.amount() == bytes || memory.try_grow(bytes - memory.amount())
 }
 
-/// How much older a request becomes between these two stamps.
+/// How much a request ages between these two timestamps.
 fn step_ms(before_ms: u64, after_ms: u64) -> u64 {
     after_ms.saturating_sub(before_ms).min(STEP_MAX_MS)
 }

@@ -26,12 +26,12 @@ impl TableSnapshot {
         self.between(base, next).map(|it| it.map(bytes)).sum()
     }
 
-    /// Returns their ids.
+    /// Returns the ids of the requests that led from `base` to `next`.
     pub fn ids_between(&self, base: Position, next: Position) -> io::Result<Vec<RequestId>> {
         self.between(base, next).map(|it| Ok(it?.0)).collect()
     }
 
-    /// Oldest first. It does not read older requests, because writers wait for the last round.
+    /// Returns the requests from `base` to `next`, oldest first. Skips older parts: a move's last round blocks writers.
     fn between(
         &self,
         base: Position,

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 const CHUNK_ITEMS: usize = 1024;
 
-/// Items are numbered from 0 as they come, and keep their numbers when older ones go.
+/// A copy-on-write queue. Items are numbered from 0 in insertion order, and keep their numbers when older ones are popped.
 #[derive(Clone, Debug)]
 pub(super) struct SharedQueue<T> {
-    /// All but the last are full. The first may begin with items that are gone.
+    /// All chunks but the last are full. The first may begin with popped items.
     chunks: VecDeque<Arc<Vec<T>>>,
     numbers: Range<usize>,
 }
@@ -24,7 +24,7 @@ impl<T> Default for SharedQueue<T> {
 }
 
 impl<T: Clone> SharedQueue<T> {
-    /// The numbers of its items.
+    /// The range of numbers of the items in the queue.
     pub(super) fn numbers(&self) -> Range<usize> {
         self.numbers.clone()
     }

@@ -15,7 +15,7 @@ use super::{FETCHED, FILE, Request, Saved};
 
 /// The file is written in pieces of this size.
 const WRITE_BYTES: usize = 64 << 10;
-/// A smaller table is written without a look at the free space.
+/// Only a table larger than this checks the free disk space before it is written.
 const CHECKED_FROM_BYTES: usize = 1 << 20;
 
 /// Returns the failure of an operation that could not read a [`TableSnapshot`].
@@ -28,17 +28,17 @@ pub fn unreadable_requests(error: impl std::fmt::Display) -> Failure {
 pub struct TableSnapshot {
     pub(super) spilled: VecDeque<Arc<Part>>,
     pub(super) order: SharedQueue<Request>,
-    /// Whether the positions never go back.
+    /// Whether the requests are sorted by position.
     pub(super) is_sorted: bool,
 }
 
 impl TableSnapshot {
-    /// Returns the requests, oldest first. It reads a spilled part only when it gets there.
+    /// Returns the requests, oldest first. Spilled parts are read lazily.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = io::Result<Cow<'_, Request>>> {
         self.iter_without(0, 0)
     }
 
-    /// Like [`Self::iter`], without so many of the oldest spilled parts, and so many of the oldest requests in memory.
+    /// Like [`Self::iter`], but skips the oldest `parts` spilled parts and the oldest `requests` requests in memory.
     pub(super) fn iter_without(
         &self,
         parts: usize,
@@ -59,7 +59,7 @@ impl TableSnapshot {
         self.iter().rev().map(|it| it.map(|it| (it.0, it.1.at_ms)))
     }
 
-    /// Makes it durable. On a full disk that fails, and the log must then keep these requests.
+    /// Writes the snapshot durably. Fails on a full disk, and the log must then keep these requests.
     pub fn save(self, directory: &DiskPath) -> io::Result<Saved> {
         self.check_room(directory)?;
         let path = directory.join(FILE);
@@ -67,7 +67,7 @@ impl TableSnapshot {
         Ok(Saved(self.order.numbers().end))
     }
 
-    /// Fails if a large table does not fit. Trying would free the whole reserve, which another program could then take.
+    /// Fails if a large table does not fit on disk. Trying to write it would release the whole disk reserve to other programs.
     fn check_room(&self, directory: &DiskPath) -> io::Result<()> {
         let bytes = self.iter().map(|it| Ok(record_bytes(&*it?)));
         let bytes = bytes.sum::<io::Result<usize>>()?;
@@ -78,7 +78,7 @@ impl TableSnapshot {
         Ok(())
     }
 
-    /// Stores it durably beside the table in a database's directory, until [`adopt_fetched`](super::adopt_fetched).
+    /// Stores the snapshot durably beside the table in a database's directory, until [`adopt_fetched`](super::adopt_fetched).
     pub fn keep_fetched(&self, directory: &DiskPath) -> io::Result<()> {
         let path = directory.join(FETCHED);
         path.replace_with(|file| self.write(file))
@@ -88,8 +88,8 @@ impl TableSnapshot {
         encode(BufWriter::with_capacity(WRITE_BYTES, file), || self.iter())
     }
 
-    /// Encodes the requests that a table lacks whose [newest](super::RequestTable::newest) one led to `known`. If none of these
-    /// led there, it encodes all.
+    /// Encodes the requests after `known`, the position of the [newest](super::RequestTable::newest) request in a peer's table.
+    /// Encodes all if no request here has that position.
     pub fn encode_after(&self, known: Option<Position>) -> io::Result<Vec<u8>> {
         let led_to = |at: &Position| {
             self.iter()

@@ -1,4 +1,4 @@
-//! The older requests of a table that has no room in memory. They wait in a temporary file, without their answers.
+//! Spills a table's older requests to a temporary file, without their answers, when memory is short.
 //!
 //! Nearly every lookup is for a new request. A Bloom filter of three bytes a request answers those without reading the file.
 //! Nothing here is durable: after a restart, the file `requests` and the log fill the table again.
@@ -17,17 +17,17 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::encoding::{RECORD_BYTES, decode, encode};
 use super::{CommittedRequest, Request};
 
-/// With these, a filter is wrong about one new request in 70,000.
+/// The Bloom filter's bytes and probes per request. They give one false positive in 70,000 lookups.
 const FILTER_BYTES: usize = 3;
 const FILTER_PROBES: u64 = 12;
 
-/// Writes the parts of one table.
+/// Writes the spilled parts of one request table to temporary files.
 #[derive(Debug)]
 pub(super) struct Spill {
     directory: DiskPath,
     handles: Pool,
     holder: Holder,
-    /// The newest file, and its length. A file is gone with its last part.
+    /// The newest file, and its length. A file is deleted when its last part is dropped.
     file: Weak<File>,
     bytes: u64,
 }
@@ -42,7 +42,7 @@ struct File {
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) numbers: Range<usize>,
-    /// None of them is younger than the table's `elapsed_ms` minus this.
+    /// The table's `elapsed_ms` minus this value is a lower bound on the age of these requests.
     pub(super) before_ms: u64,
     pub(super) newest: (RequestId, Position),
     filter: Box<[u8]>,
@@ -103,7 +103,7 @@ impl Spill {
         })
     }
 
-    /// Begins another file once the newest is twice as large as the table, so that forgotten parts leave the disk.
+    /// Returns the file to write to. Starts a new one at twice the table's size, so that evicted parts free their space.
     fn file_for(&mut self, total: usize) -> io::Result<Arc<File>> {
         let has_room = self.bytes < (2 * total * RECORD_BYTES) as u64;
         if let Some(file) = self.file.upgrade().filter(|_| has_room) {
@@ -146,8 +146,8 @@ pub(super) fn find(
     Ok(None)
 }
 
-/// Whether the log repeats a request that is spilled. A table has seen all requests before its newest, so if a filter is
-/// wrong here, the request was forgotten already.
+/// Whether a request from the log is spilled already. A table has seen all requests before its newest, so a false positive of the
+/// Bloom filter only skips a request that was evicted anyway.
 pub(super) fn is_replayed(parts: &VecDeque<Arc<Part>>, request: &RequestId, at: Position) -> bool {
     parts.back().is_some_and(|last| {
         let (newest, newest_at) = &last.newest;
@@ -160,7 +160,7 @@ fn hash(request: &RequestId) -> u64 {
     xxh3_64(&request.to_bytes())
 }
 
-/// Returns the bits of a hash in a filter of so many bytes, each as the index of its byte and its mask.
+/// Returns the bits of a hash in a Bloom filter of `bytes` bytes, each as a byte index and a mask.
 fn probes(hash: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
     let step = hash.rotate_left(32);
     (0..FILTER_PROBES).map(move |probe| {

@@ -200,7 +200,7 @@ fn oldest_requests_are_forgotten_by_count_and_by_age() {
     for step in 1..=steps {
         by_age.note(&transaction(9 + step, 5 + step * STEP_MAX_MS, b"[]"));
     }
-    // The first step took it from 9 ms to 10,005 ms.
+    // The first step advanced the table's clock from 9 ms to 10,005 ms.
     assert!(by_age.get(&id(4)).unwrap().is_none() && by_age.get(&id(5)).unwrap().is_some());
     assert_eq!(by_age.span_if_full(), None);
     assert_eq!(by_age.numbers.len(), by_age.order.len());
@@ -219,7 +219,7 @@ fn clocks_that_jump_make_no_request_old() {
     let forward = [5 * hours, 9 * hours, u64::MAX].len() as u64;
     assert_eq!(requests.age_ms, forward * STEP_MAX_MS + 1);
 
-    // Ages come from the table alone: one that is read back goes on in the same way.
+    // Ages depend only on the table's content, so a decoded table expires the same requests.
     let mut loaded = RequestTable::decode(&encoded(&requests)).unwrap();
     assert_eq!(loaded.age_ms, requests.age_ms);
     for number in 0..2 * AGE_MAX_MS / STEP_MAX_MS {

@@ -10,12 +10,12 @@
 //!
 //! # How openraft uses a pipeline
 //!
-//! It reads ahead as long as the pipeline asks for requests. A response acknowledges all entries up to it. After an
-//! error, a conflict or a newer vote, it starts another pipeline at the last acknowledged entry. So a lost connection
-//! loses no entry, and the follower recognises a repeated one.
+//! openraft reads ahead as long as the pipeline asks for requests. A response acknowledges all entries up to it. After an error, a
+//! conflict or a newer vote, it starts another pipeline at the last acknowledged entry. So a lost connection loses no entry, and the
+//! follower recognises a repeated one.
 //!
-//! Each heartbeat is a pipeline, so the connection stays open for the next one. A pipeline that fails, or is dropped with
-//! messages in flight, closes it: a late response must not pass for that of a later message, and extend the lease.
+//! Each heartbeat is a pipeline, so the connection stays open for the next one. A pipeline that fails, or is dropped with messages in
+//! flight, closes it: a late response must not be mistaken for that of a later message, and extend the lease.
 
 use std::collections::VecDeque;
 
@@ -32,7 +32,7 @@ use crate::codec::StoredPayload;
 use crate::transport::IN_FLIGHT_COUNT_MAX;
 use crate::types::{Cell, CellEntry, LogId};
 
-/// Nothing more is sent while this many bytes have no response.
+/// Sending pauses while this many bytes are unacknowledged.
 const IN_FLIGHT_BYTES_MAX: u64 = 8 << 20;
 
 /// An append that has no response yet.
@@ -132,7 +132,7 @@ where
                 opened.await.map_err(|error| peer.unreachable(&error))?
             }
         };
-        // Pages count whole, as they do in the follower's memory.
+        // Count the size before delta encoding, which is what the follower holds in memory.
         let whole = |entry: &CellEntry| StoredPayload(entry.payload.clone()).cached_bytes();
         let bytes: u64 = request.entries.iter().map(whole).sum();
         // From here on the message is sent or the channel is dropped: the follower must get every delta.
@@ -143,7 +143,7 @@ where
         };
         let message = message.map_err(|error| self.peer.unreachable(&error))?;
         self.peer.sent_bytes.inc_by(message.len() as u64);
-        // The messages ahead of it have to arrive first.
+        // The timeout includes the bytes in flight, which have to arrive first.
         let ahead = usize::try_from(self.in_flight_bytes + bytes).unwrap_or(usize::MAX);
         let due = Instant::now() + send_timeout(ahead);
         let sent = channel.requests.try_send(message);
@@ -184,7 +184,7 @@ where
     }
 }
 
-/// Waits for the next response. While none is due, it never resolves.
+/// Waits for the next response. Never resolves if no append is in flight.
 async fn answered(channel: Option<&mut Channel>, due: Option<Instant>) -> Result<Bytes, String> {
     let (Some(channel), Some(due)) = (channel, due) else {
         return future::pending().await;

@@ -35,16 +35,16 @@ use crate::{Channel, Consensus};
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// The path of the WebSocket for appends.
 pub(crate) const APPEND_PATH: &str = "/tidemark/v1/raft/append";
-/// The header and value by which a follower says that it reads deltas.
+/// The header and value with which a follower advertises support for deltas.
 pub(crate) const DELTAS: (&str, &str) = ("tidemark-deltas", "1");
 /// Time without a message after which a connection is closed.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Time for sending a response.
+/// The timeout for sending a response.
 const SEND_WAIT: Duration = Duration::from_secs(10);
-/// Messages read ahead of consensus, which itself takes up to 64. The leader bounds their bytes.
+/// Messages buffered in front of openraft, which itself queues up to 64. The leader limits their bytes.
 const READ_AHEAD: usize = 4;
 
-/// Opens a connection to the voter at this base URL. The caller bounds the time.
+/// Opens a connection to the voter at this base URL. The caller applies the timeout.
 pub(crate) async fn open(
     connector: &dyn Connector,
     base: &str,
@@ -93,7 +93,7 @@ pub(crate) async fn open(
     })
 }
 
-/// Carries messages until the channel is dropped or the connection ends.
+/// Forwards messages between the channels and the WebSocket, until the channel is dropped or the connection ends.
 async fn carry(
     socket: WebSocketStream<Box<dyn Io>>,
     mut outgoing: mpsc::Receiver<Bytes>,
@@ -126,7 +126,7 @@ async fn carry(
     let ended = tokio::select! {
         ended = write => ended,
         ended = read => ended,
-        // The pipeline has given up, so the message being written need not arrive.
+        // The pipeline has dropped the channel, so the message being written need not arrive.
         () = incoming.closed() => Ok(()),
     };
     if let Err(error) = ended {
@@ -134,7 +134,7 @@ async fn carry(
     }
 }
 
-/// Answers a leader's appends until it leaves or one cannot be appended.
+/// Answers a leader's appends until it disconnects or an append fails.
 pub(crate) async fn serve(consensus: Consensus, socket: WebSocket) {
     let (mut sink, mut source) = socket.split();
     let (requests, incoming) = mpsc::channel(READ_AHEAD);

@@ -1,7 +1,7 @@
-//! Asks the other members which kinds of payload they read, and lets the log use deltas once all do.
+//! Queries which payload kinds the other members support, and enables deltas in the log once all support them.
 //!
-//! A voter's log is its own, so no other member would mind. But an older program cannot open a log with deltas, and an
-//! upgrade must be reversible until it has reached every member.
+//! No other member reads this voter's log files. But an older version cannot open a log with deltas, and an upgrade must be
+//! reversible until it has reached every member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +21,14 @@ use crate::log::store::LogStore;
 use crate::types::Cell;
 use crate::{Consensus, Member, Transport, TransportError};
 
-/// Time for a member to say what it can read.
+/// The timeout of a capabilities request.
 const ASK_WAIT: Duration = Duration::from_secs(2);
 /// Shortest and longest pause before the members are asked again.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 impl Consensus {
-    /// Whether every member has said that it reads [`Command::of_copy`](crate::Command::of_copy).
+    /// Whether every member has reported support for [`Command::of_copy`](crate::Command::of_copy).
     pub async fn all_read_copies(&self) -> bool {
         let membership = self.inner.metrics().membership_config;
         for (id, member) in membership.nodes() {
@@ -46,7 +46,7 @@ impl Consensus {
 }
 
 impl Inner {
-    /// Fails unless the member reads payloads of this kind. One that has said so is not asked again, and may be down.
+    /// Fails unless the member supports payloads of this kind. A positive answer is cached, so the member may then be down.
     pub(crate) async fn reads_kind(
         &self,
         node: NodeId,
@@ -62,7 +62,7 @@ impl Inner {
     }
 }
 
-/// Fails unless the member says now that it reads payloads of this kind.
+/// Sends a capabilities request, and fails unless the member supports payloads of this kind.
 async fn check_reads(
     transport: &dyn Transport,
     node: NodeId,
@@ -84,7 +84,7 @@ async fn check_reads(
     }
 }
 
-/// Ends when the log uses deltas. All members must agree in one round, since one may have been downgraded meanwhile.
+/// Enables deltas once all members support them. All must confirm in one round, since one may be downgraded in between.
 pub(crate) async fn enable_deltas(
     node: NodeId,
     log: LogStore,
@@ -94,20 +94,20 @@ pub(crate) async fn enable_deltas(
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     while !log.has_deltas() {
         let members = server.borrow_watched().membership_config.clone();
-        // A node that joins first sees memberships from before its time.
+        // A joining node first sees old memberships. Wait for one that includes this node.
         let mut all_read = members.nodes().any(|(id, _)| *id == node.0);
         for (id, member) in members.nodes().filter(|(id, _)| **id != node.0) {
             let asked = check_reads(&*transport, NodeId(*id), member, KIND_DELTA);
             all_read = all_read && asked.await.is_ok();
         }
         if all_read {
-            // The log reports its own failure.
+            // An error needs no handling here: the log records it as fatal.
             if log.enable_deltas().is_ok() {
                 tracing::info!("the log now stores deltas, which version 0.1.0 cannot read");
             }
             return;
         }
-        // The watch also changes with every message of the leader.
+        // Wake only for a new membership: the watch also changes with every message from the leader.
         let changed = server.wait_until(|now| now.membership_config.log_id() != members.log_id());
         if let Ok(Err(_stopped)) = timeout(backoff.pause(), changed).await {
             return;

@@ -1,12 +1,12 @@
-//! Sends a voter's messages as HTTP requests on kept connections.
+//! Sends a voter's messages as HTTP requests on keep-alive connections.
 //!
 //! `POST /tidemark/v1/raft` takes one message and returns one. The request carries the cluster secret, and names the
 //! voter and the incarnation that it is meant for. An unreachable voter is logged when it is lost and when it is back,
 //! not at every try.
 //!
-//! A vote has 300 ms, and between regions a new connection takes most of that. So the members' regular questions to
-//! each other keep these connections open ([`HttpTransport::client`]). And a late request still runs to its end, which
-//! leaves its connection to the next one.
+//! A vote has 300 ms, and between regions a new connection takes most of that. So the members' periodic requests to each other keep
+//! these connections open ([`HttpTransport::client`]). A request that timed out still runs to completion, so that its connection can
+//! be reused.
 //!
 //! Appends have a connection of their own: see [`append_socket`].
 
@@ -29,9 +29,9 @@ use crate::{Channel, Member, Transport, TransportError};
 
 /// The path to which voters post their messages.
 pub const RAFT_PATH: &str = "/tidemark/v1/raft";
-/// Kept connections per voter. Appends, heartbeats and votes may be on their way at once.
+/// Idle connections kept per voter. Appends, heartbeats and votes may be in flight at once.
 const IDLE_CONNECTIONS_MAX: usize = 4;
-/// Time for a request to end after its sender has stopped waiting.
+/// How long a request keeps running after its timeout, so that its connection can be reused.
 const LATE_WAIT: Duration = Duration::from_secs(1);
 
 /// A [`Transport`] over HTTP.
@@ -66,7 +66,7 @@ impl HttpTransport {
         }
     }
 
-    /// Returns the client whose kept connections carry the votes.
+    /// Returns the client whose keep-alive connections carry the votes.
     pub fn client(&self) -> PeerClient {
         self.client.clone()
     }

@@ -1,4 +1,4 @@
-//! The requests and responses between voters, and their bytes.
+//! The requests and responses between voters, and their encoding.
 //!
 //! Each message has a CRC, so a damaged one is refused before any of it is used. Lengths are checked before anything is
 //! allocated. The transport makes sure that a message comes from a voter of this cell. The byte tables are in
@@ -46,22 +46,22 @@ const INSTALLED: u8 = 0;
 const INSTALLING: u8 = 1;
 const NOT_INSTALLED: u8 = 2;
 
-/// Entries of one message that are accepted. More than a leader sends.
+/// The most entries accepted in one message. More than a leader sends.
 const ENTRIES_MAX: u32 = 64 << 10;
-/// Bytes of records that the deltas of one message may stand for. More than a leader sends.
+/// The most bytes that the deltas of one message may decode to. More than a leader sends.
 const DECODED_BYTES_MAX: usize = 64 << 20;
 
-/// A message did not arrive as it was sent.
+/// A message failed its CRC check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("message has CRC {got:08x}, its bytes have {expected:08x}")]
 pub(crate) struct DamagedMessage {
     /// The CRC in the message.
     pub(crate) got: u32,
-    /// The CRC of its bytes.
+    /// The CRC computed from the message's bytes.
     pub(crate) expected: u32,
 }
 
-/// What one voter asks of another.
+/// A request from one voter to another.
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
     /// The leader sends entries, or a heartbeat.
@@ -70,8 +70,7 @@ pub(crate) enum Request {
     Vote(Candidacy),
     /// A voter asks whether it would get the vote, before it starts an election.
     PreVote(Candidacy),
-    /// The leader sends a snapshot to a follower that lacks purged entries. It repeats the request to learn the
-    /// progress.
+    /// The leader sends a snapshot to a follower that lacks purged entries. It repeats the request to poll the progress.
     Snapshot {
         vote: CellVote,
         /// The manifest, and where to fetch the databases.
@@ -99,7 +98,7 @@ pub(crate) enum Response {
     },
     /// To [`Request::Capabilities`].
     Capabilities {
-        /// The newest kind of entry.
+        /// The highest entry kind that the member supports.
         kind: u8,
     },
 }
@@ -109,7 +108,7 @@ pub(crate) enum Response {
 pub(crate) struct Candidacy {
     pub(crate) vote: CellVote,
     pub(crate) last_log_id: Option<LogId>,
-    /// The leader of the term before the candidate's has told it to stand.
+    /// Whether the previous term's leader triggered this election by a leadership transfer.
     pub(crate) is_transfer: bool,
 }
 
@@ -124,7 +123,7 @@ impl From<VoteRequest<Cell>> for Candidacy {
 }
 
 impl Candidacy {
-    /// Makes the request for a voter that has the vote `held`.
+    /// Converts to openraft's request. `held` is the receiving voter's current vote.
     ///
     /// A transfer overrides only the lease of the leader that began it. The message need not name that leader, since a term
     /// has only one.
@@ -142,11 +141,11 @@ impl Candidacy {
 /// A follower's response to an append.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum AppendResponse {
-    /// It has all entries of the request on disk. Versions up to 0.3.0 respond so to heartbeats.
+    /// The follower has all entries of the request on disk. Versions up to 0.3.0 send this for heartbeats.
     Success,
-    /// It has the entries up to this one on disk.
+    /// The follower has the entries up to this one on disk.
     PartialSuccess(Option<LogId>),
-    /// It lacks the entry before those of the request.
+    /// The follower lacks the entry that precedes the request's entries.
     Conflict,
     HigherVote(CellVote),
 }
@@ -166,7 +165,7 @@ impl Request {
         self.encode_with(None)
     }
 
-    /// Encodes the next request of a connection, with deltas if that has an encoder.
+    /// Encodes the next request of a connection, with deltas if the connection has an encoder.
     pub(crate) fn encode_with(&self, mut encoder: Option<&mut Encoder>) -> io::Result<Bytes> {
         let mut w = Vec::new();
         match self {
@@ -431,7 +430,7 @@ fn get_bytes<'a>(r: &mut &'a [u8], max: usize) -> io::Result<&'a [u8]> {
     Ok(bytes)
 }
 
-/// Returns the head of a message, with room for its CRC.
+/// Returns the header of a message, with a placeholder for its CRC.
 fn head(kind: u8) -> [u8; HEAD_BYTES] {
     [VERSION, kind, 0, 0, 0, 0]
 }

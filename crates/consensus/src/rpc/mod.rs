@@ -1,4 +1,4 @@
-//! The messages between voters: their bytes, how a leader sends them, and how a voter handles them.
+//! The messages between voters: their encoding, how a leader sends them, and how a voter handles them.
 //!
 //! ```text
 //! appends, heartbeats:          network -> append_pipeline -> append_socket -> server -> handler

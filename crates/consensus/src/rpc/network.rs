@@ -32,12 +32,12 @@ use crate::state_machine::snapshot_receiver::InstallStatus;
 use crate::types::{Cell, CellSnapshot, CellVote, SnapshotContent};
 use crate::{Channel, Member, Transport};
 
-/// Time for entries to be sent, flushed and acknowledged. A follower's disk may stall for longer than a heartbeat
-/// interval, and sending the entries again would not help it.
+/// The timeout for entries to be sent, flushed and acknowledged. A follower's disk may stall for longer than a heartbeat interval,
+/// and sending the entries again would not help it.
 pub(crate) const APPEND_WAIT: Duration = Duration::from_secs(2);
 /// The slowest network between voters that large transactions must work on, in bytes per millisecond.
 const BYTES_PER_MS_MIN: usize = 8 << 10;
-/// Shortest and longest pause between two questions whether a snapshot is installed.
+/// Shortest and longest pause between two polls of whether a snapshot is installed.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(20);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -62,7 +62,7 @@ pub(crate) struct Peer {
     pub(crate) purge_mark: PurgeMark,
     /// Bytes of the appends to all peers.
     pub(crate) sent_bytes: Counter,
-    /// The connection for appends, which one pipeline leaves to the next.
+    /// The connection for appends, which successive pipelines reuse.
     pub(crate) channel: Option<Channel>,
 }
 
@@ -161,7 +161,7 @@ impl RaftNetworkV2<Cell> for Peer {
         self.ask_vote(Request::Vote(request.into()), &option).await
     }
 
-    // The default would count as a vote granted.
+    // Must be overridden: openraft's default implementation treats the pre-vote as granted.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Cell>,
@@ -235,7 +235,7 @@ impl RaftNetworkV2<Cell> for Peer {
     }
 }
 
-/// Returns the time for a message of this size to be sent, handled and acknowledged.
+/// Returns the timeout for a message of this size to be sent, handled and acknowledged.
 pub(crate) fn send_timeout(bytes: usize) -> Duration {
     let sending_ms = u64::try_from(bytes / BYTES_PER_MS_MIN).unwrap_or(u64::MAX);
     APPEND_WAIT.saturating_add(Duration::from_millis(sending_ms))

@@ -24,7 +24,7 @@ use crate::error::RpcError;
 
 /// Largest message: one entry of the log, several small ones or a manifest, with their headers.
 const MESSAGE_BYTES_MAX: usize = (64 << 20) + (8 << 20);
-/// Time for a voter's message to come in whole.
+/// The timeout for reading a voter's message.
 const MESSAGE_WAIT: Duration = Duration::from_secs(20);
 
 /// Receives the messages of the other voters.
@@ -36,7 +36,7 @@ pub struct RpcServer {
 }
 
 impl RpcServer {
-    /// `node` is this voter.
+    /// Creates the server. `node` is this voter's id.
     pub fn new(consensus: Consensus, node: NodeId, secret: ClusterSecret) -> Arc<Self> {
         Arc::new(Self {
             consensus,
@@ -61,8 +61,8 @@ impl RpcServer {
         }
     }
 
-    /// Refuses a request that names another node or incarnation. An address can go to another voter, and a disk can be lost.
-    /// A node must not answer for promises that it does not remember, and a vote must not count twice.
+    /// Refuses a request that names another node or incarnation. An address can be reassigned, and a disk can be lost. A node must
+    /// not stand in for votes and entries that it does not have, and a vote must not count twice.
     fn refuse_misdirected(&self, headers: &HeaderMap) -> Option<Response> {
         let (node, incarnation) = (self.node, self.consensus.incarnation());
         let names = |header, this: &str| headers.get(header).is_some_and(|meant| meant == this);
@@ -125,7 +125,7 @@ async fn appends(
                     eager(async move {
                         tokio::select! {
                             () = append_socket::serve(consensus, socket) => {}
-                            // The leader opens another one, with the present secret.
+                            // The connection's secret is no longer accepted. The leader reconnects with the current one.
                             () = admitted.expelled() => {}
                         }
                     })

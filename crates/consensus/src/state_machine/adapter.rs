@@ -38,18 +38,18 @@ use crate::types::{
 };
 use crate::{Command, Disk, LogIndex};
 
-/// Entries handed to the machine at once.
+/// The most entries passed to the state machine at once.
 const BATCH_ENTRIES_MAX: usize = 1024;
-/// Bytes handed to the machine at once, unless one entry is larger.
+/// The most bytes passed to the state machine at once, unless one entry is larger.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
-/// How often a long run of applying, after a start or an absence, logs its progress.
+/// How often progress is logged while a long backlog is applied.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
-/// Applies committed entries to a machine.
+/// Applies committed entries to a `Machine`, on behalf of openraft.
 pub(crate) struct MachineAdapter {
     node: NodeId,
-    /// Never locked: openraft wants its state machine `Sync` and then only calls it with `&mut self`.
+    /// Never locked: openraft requires its state machine to be `Sync`, but only calls it with `&mut self`.
     machine: Mutex<Box<dyn Machine>>,
     /// The log, which has the commands that openraft passes as blank entries.
     log: Option<LogStore>,
@@ -65,7 +65,7 @@ pub(crate) struct MachineAdapter {
     signals: Signals,
 }
 
-/// What the adapter shares with the handle.
+/// The state that the adapter shares with `Consensus`.
 #[derive(Clone, Default)]
 pub(crate) struct Signals {
     /// The term of the last applied entry.
@@ -82,7 +82,7 @@ pub(crate) struct Signals {
 #[derive(Clone, Debug)]
 pub(crate) struct Persists {
     pub(crate) begun: u64,
-    /// The number of the last one that has ended. They end in order.
+    /// The number of the last persist that has ended. Persists end in order.
     pub(crate) ended: u64,
     /// The last durable entry, or why the machine failed to persist.
     pub(crate) result: Result<Option<LogIndex>, Arc<str>>,
@@ -99,7 +99,7 @@ impl Default for Persists {
     }
 }
 
-/// The file that says what is durable without the log, and its content.
+/// The file `applied`, which records the last persisted entry, and its cached content.
 #[derive(Clone)]
 struct Durable {
     path: Arc<DiskPath>,
@@ -114,7 +114,7 @@ struct Durable {
 pub(crate) struct SnapshotBuilder {
     number: u64,
     meta: SnapshotMeta,
-    /// Taken by the first call. Never locked, see [`MachineAdapter`].
+    /// Taken by the first call of `build_snapshot`. Never locked, see [`MachineAdapter`].
     persisting: Mutex<Option<Persisting>>,
     durable: Durable,
     signals: Signals,
@@ -129,7 +129,7 @@ struct Batch {
 }
 
 impl MachineAdapter {
-    /// `applied` is what the file at `path` says.
+    /// Creates the adapter. `applied` is the content of the file at `path`.
     pub(crate) fn new(
         node: NodeId,
         machine: Box<dyn Machine>,
@@ -165,7 +165,7 @@ impl MachineAdapter {
         self
     }
 
-    /// Returns the entry as the log has it. It reads some of the `following` committed entries too, and leaves them in `ahead`.
+    /// Replaces a blank placeholder by the real log entry. Prefetches up to `following` committed entries into `ahead`.
     async fn with_command(
         &mut self,
         entry: io::Result<EntryResponder<Cell>>,
@@ -283,7 +283,7 @@ impl Durable {
         self.current.lock().clone()
     }
 
-    /// Makes `applied` the content of the file, unless that is newer.
+    /// Writes `applied` to the file, unless the file is newer.
     async fn advance(&self, applied: Applied) -> io::Result<()> {
         let Self {
             path,
@@ -386,7 +386,7 @@ impl RaftStateMachine<Cell> for MachineAdapter {
                         }
                         Reassembled::Incomplete => {}
                         Reassembled::Stray => {
-                            // Its command never takes effect, so its proposal must not be reported as committed.
+                            // A stray chunk's command never takes effect, so its proposal must not be reported as committed.
                             applied = Some(log_id);
                             continue;
                         }
@@ -491,8 +491,8 @@ impl SnapshotBuilder {
         });
     }
 
-    /// Handles a failed persist. One that found no room, or was blocked by readers, is tried again later: it only
-    /// delays a purge. After any other failure of the disk the state of the files is unknown, which ends consensus.
+    /// Handles a failed persist. A full disk or blocking readers only delay a purge, so the persist is retried later. Any other disk
+    /// error leaves the files in an unknown state, and is fatal.
     fn refused<E>(&self, what: &str, error: E) -> io::Result<CellSnapshot>
     where
         E: std::error::Error + Send + Sync + 'static,
@@ -510,8 +510,8 @@ impl SnapshotBuilder {
     }
 }
 
-/// Joins chunks on a new thread. Heartbeats need this one, and clients' SQL may occupy all SQL threads, for which a
-/// committed entry must not wait.
+/// Joins chunks on a new thread. The current thread must stay free for heartbeats, and a committed entry must not wait for the SQL
+/// threads, which clients may all occupy.
 async fn join(chunks: Complete) -> io::Result<Command> {
     let (done, joined) = oneshot::channel();
     let joining = std::thread::Builder::new().name("join-parts".to_owned());

@@ -1,7 +1,7 @@
 //! The file `applied`, which says up to which entry the databases are durable without the log.
 //!
-//! It is replaced whole after every persist, before the log is purged. A start applies the log from there on. The file
-//! also holds the membership at that entry, and the manifest for a peer that is too far behind. The byte table is in
+//! It is replaced whole after every persist, before the log is purged. Startup replays the log from that entry on. The file also
+//! holds the membership at that entry, and the manifest for a peer that is too far behind. The byte table is in
 //! `docs/internals/formats/log.md`.
 
 use std::io::{self, Write};
@@ -18,24 +18,24 @@ const MAGIC: [u8; 4] = *b"TMAP";
 const VERSION: u16 = 1;
 /// Bytes before those that the CRC covers.
 const HEADER_BYTES: usize = 12;
-/// Largest file, manifest and all.
+/// The maximum size of the file, including the manifest.
 const BYTES_MAX: usize = 64 << 20;
 /// Largest manifest. The other fields need far less than the remainder.
 pub(crate) const MANIFEST_BYTES_MAX: usize = BYTES_MAX - (1 << 20);
 
-/// What is durable without the log.
+/// The content of the file `applied`: the state that is persisted outside the log.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Applied {
     /// The last entry whose effects are durable, if any.
     pub(crate) last: Option<LogId>,
     /// Membership as of `last`.
     pub(crate) membership: StoredMembership,
-    /// The machine's description of that state.
+    /// The encoded manifest of the state as of `last`.
     pub(crate) manifest: Bytes,
 }
 
 impl Applied {
-    /// Reads the file. No file is the state of a new node.
+    /// Reads the file. If it is missing, returns the state of a new node.
     pub(crate) fn read(path: &DiskPath) -> io::Result<Self> {
         if_there(path.read())?.map_or_else(|| Ok(Self::default()), |bytes| Self::decode(&bytes))
     }

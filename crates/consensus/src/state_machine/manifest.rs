@@ -3,9 +3,9 @@
 //! A persist writes it to the file `chain`, before consensus records that the log may be purged. The same bytes are the
 //! data of Raft's snapshot, and say what a voter needs to start from that entry.
 //!
-//! After a restart the log is applied again, including transactions that were refused because their base did not match.
-//! Judged by the position of the files, which may be later, one of those could pass for a transaction that the files
-//! already contain. Judged from the manifest's positions, each gets the verdict that it got the first time.
+//! After a restart the log is applied again, including transactions that were refused because their base did not match. Judged by the
+//! position of the files, which may be later, one of those could be mistaken for a transaction that the files already contain. Judged
+//! from the manifest's positions, each is accepted or refused as it was the first time.
 //!
 //! The repeated entries may begin before the manifest: after a crash between this file and `applied`, or after a
 //! persist during a chunked command. So the manifest has the index of its entry, and the machine skips entries up to
@@ -28,14 +28,14 @@ use crate::LogIndex;
 
 const FILE: &str = tidemark_host::data_directory::MANIFEST;
 const MAGIC: &[u8; 8] = b"TMCHN\0\0\x02";
-/// Version 3 differs in nothing else. Only the file has it, and never a snapshot.
+/// Version 3 marks a cluster of several cells, and has the same layout. Only the file uses it, never a snapshot.
 const MAGIC_WITH_CELLS: &[u8] = b"TMCHN\0\0\x03";
 const ENTRY_BYTES: usize = 16 + 4 + 8 + 8;
 
 /// The position of each database after one entry of the log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Manifest {
-    /// That entry. `None` if there is no log yet.
+    /// The index of the last entry that the manifest covers. `None` if there is no log yet.
     pub index: Option<LogIndex>,
     /// The position after the last applied transaction, for each database that has one.
     pub positions: HashMap<LocalId, Position>,
@@ -48,7 +48,7 @@ pub struct ManifestError {
     bytes: usize,
 }
 
-/// The file `chain`. It never goes back, although a persist may end after a later snapshot was installed.
+/// The manifest's file, `chain`. Its index never decreases, even if a persist ends after a newer snapshot's install.
 #[derive(Clone, Debug)]
 pub struct ManifestFile {
     path: DiskPath,
@@ -59,7 +59,7 @@ pub struct ManifestFile {
 #[derive(Clone, Copy, Debug)]
 struct Saved {
     index: Option<LogIndex>,
-    /// Whether the file has version 3.
+    /// Whether the file has version 3, which programs without support for cells refuse.
     needs_cells: bool,
 }
 
@@ -86,7 +86,7 @@ impl ManifestFile {
         Ok(())
     }
 
-    /// Gives the file version 3 for good, so that a program that does not know cells refuses the directory.
+    /// Permanently upgrades the file to version 3, so that a program without support for cells refuses the directory.
     pub fn require_cells(&self) -> io::Result<()> {
         let mut saved = self.saved.lock();
         if !saved.needs_cells {
@@ -106,7 +106,7 @@ fn read(path: &DiskPath) -> io::Result<(Vec<u8>, Manifest)> {
     Ok((bytes, manifest))
 }
 
-/// Returns the bytes of a sound manifest as version 3.
+/// Converts a valid encoded manifest to version 3.
 fn with_cells(bytes: &[u8]) -> Vec<u8> {
     let mut marked = [MAGIC_WITH_CELLS, &bytes[MAGIC.len()..bytes.len() - 4]].concat();
     marked.put_u32_le(crc32fast::hash(&marked));
@@ -114,12 +114,12 @@ fn with_cells(bytes: &[u8]) -> Vec<u8> {
 }
 
 impl Manifest {
-    /// Returns its bytes, for the file and for a snapshot.
+    /// Encodes the manifest, for the file and for a snapshot.
     pub fn encode(&self) -> Vec<u8> {
         let Self { index, positions } = self;
         let mut to = Vec::with_capacity(32 + positions.len() * ENTRY_BYTES);
         to.put_slice(MAGIC);
-        // Indexes begin at 0, so the index of the next entry also expresses "none".
+        // Store the index plus one, so that 0 means `None`.
         to.put_u64_le(index.map_or(0, |LogIndex(index)| index + 1));
         to.put_u32_le(u32::try_from(positions.len()).expect("fewer databases than that"));
         for (database, position) in positions {

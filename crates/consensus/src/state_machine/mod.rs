@@ -15,14 +15,14 @@ use crate::{Command, LogIndex};
 /// A committed entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Committed {
-    /// Its index in the log. There are gaps where Raft had entries of its own.
+    /// The entry's log index. Blank and membership entries are skipped, so there are gaps.
     pub index: LogIndex,
-    /// The term in which it was proposed.
+    /// The term in which the entry was proposed.
     pub term: Term,
     pub command: Command,
 }
 
-/// A failure of the machine. After a failed `apply` the node must exit and recover from its log.
+/// A failure of the state machine. After a failed `apply` the node must exit and recover from its log.
 #[derive(Debug, thiserror::Error)]
 #[error("{action} failed")]
 pub struct MachineError {
@@ -73,9 +73,9 @@ pub trait Machine: Send + 'static {
     /// After a success, the entries that the manifest covers never come. The fetched state may be newer than the
     /// manifest, and the later entries still come, as after a restart.
     ///
-    /// It takes as long as the fetch takes, and ends by itself if the peer falls silent. The node follows and votes
-    /// meanwhile. The future may be dropped at any await, and an error is not final. Both must leave what a crash at
-    /// that point would leave, because entries or another manifest may follow.
+    /// It takes as long as the fetch takes, and times out if the peer stops responding. The node follows and votes meanwhile. The
+    /// future may be dropped at any await, and an error is not final. Both must leave what a crash at that point would leave, because
+    /// entries or another manifest may follow.
     async fn install(&mut self, manifest: Bytes, source: &str) -> Result<(), MachineError>;
 
     /// The position of a database after the last applied entry, unless it never had a transaction.

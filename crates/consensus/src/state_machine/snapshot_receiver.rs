@@ -8,10 +8,9 @@
 //! 2. The receiver has its machine install the state durably, outside openraft.
 //! 3. Then it passes the snapshot to openraft, whose own install finds the machine at that state already.
 //!
-//! Step 2 is outside openraft because openraft, during an install, holds back the purge of the replaced log and every
-//! command behind it. Appends, heartbeats and votes would get no response for minutes. This way, openraft's install
-//! only replaces one file. Step 2 occupies only the state machine's task: entries that are committed meanwhile wait in
-//! a queue as long as the API's.
+//! Step 2 is outside openraft because openraft, during an install, holds back the purge of the replaced log and every command behind
+//! it. Appends, heartbeats and votes would get no response for minutes. This way, openraft's install only replaces one file. Step 2
+//! occupies only the state machine's task: entries that are committed meanwhile wait in a queue of `API_QUEUE` items.
 //!
 //! Invariants:
 //!
@@ -95,7 +94,7 @@ impl SnapshotReceiver {
     }
 }
 
-/// Runs steps 2 and 3, and returns whether they succeeded.
+/// Installs a snapshot in the state machine, and then passes it to openraft. Returns whether both succeeded.
 async fn install(raft: Raft<Cell, MachineAdapter>, vote: CellVote, snapshot: CellSnapshot) -> bool {
     let source = snapshot.snapshot.source.clone();
     tracing::info!(source, meta = %snapshot.meta, "taking over a peer's state");

@@ -29,9 +29,9 @@ async fn a_second_append_leaves_before_the_first_is_answered() {
     let root = TempDir::new().unwrap();
     let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     let (node, ..) = network.leader().await;
-    // One follower is enough to be waited for, and to be watched.
+    // Disconnect one follower, so that commits depend on the other and only its appends are counted.
     network.cut_off(*recorders.keys().find(|other| **other != node).unwrap());
-    // That follower has responded by then. Until the leader knows where a follower is, it sends one message at a time.
+    // After this commit the leader knows the follower's match index. Until then it sends one message at a time.
     commit(&network, 1).await;
     let (_, leader, term) = network.leader().await;
 
@@ -60,7 +60,7 @@ async fn a_second_append_leaves_before_the_first_is_answered() {
     stop(&network).await;
 }
 
-/// More than is let in flight, over a connection that breaks again and again.
+/// Sends more than the in-flight limit, over a connection that breaks repeatedly.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_connection_loses_and_repeats_nothing() {
     let root = TempDir::new().unwrap();
@@ -89,7 +89,7 @@ async fn a_broken_connection_loses_and_repeats_nothing() {
 
 /// Time between two heartbeats.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Time to open a connection with TLS at 80 ms.
+/// Time to open a TLS connection with a round trip of 80 ms.
 const OPENING: Duration = Duration::from_millis(240);
 
 /// A transport with one connection, whose other end the test has. It takes [`OPENING`] to open.

@@ -15,7 +15,7 @@ use super::harness::*;
 use crate::types::{CellEntry, CommittedLeaderId, LogId};
 use crate::*;
 
-/// Takes two seconds for whatever it is given at once.
+/// A state machine that takes two seconds to apply each batch.
 struct Slow;
 
 #[async_trait::async_trait]
@@ -58,7 +58,7 @@ async fn applying_that_takes_long_says_every_few_seconds_how_far_it_is() {
     let _here = tracing::subscriber::set_default(subscriber);
     let directory = TempDir::new().unwrap();
     let mut machine = state_machine(directory.path(), Slow);
-    // Batches of 1,024, each of two seconds: after the third and the sixth, five have passed.
+    // A batch of 1,024 takes two seconds, so the five-second log interval elapses after the third and the sixth.
     let entries = (0..7 * 1024).map(|index| {
         let entry = CellEntry {
             log_id: LogId::new(CommittedLeaderId::new(1), index),

@@ -88,7 +88,7 @@ async fn a_persist_within_a_command_is_one_before_its_first_chunk() {
     let mut builder = machine.get_snapshot_builder().await;
     let built = builder.build_snapshot().await.unwrap();
     assert_eq!(built.meta.last_log_id, Some(entries[0].log_id));
-    // Raft counts more entries as applied.
+    // The applied index that Raft sees is ahead of the snapshot's.
     let (applied, _) = machine.applied_state().await.unwrap();
     assert_eq!(applied, Some(entries[2].log_id));
 
@@ -199,7 +199,7 @@ async fn what_is_interleaved_takes_effect_once_and_whole_or_not_at_all() {
         };
         assert!(recorder.applied().iter().all(whole), "{name}");
     }
-    // Another leader's term ends it.
+    // A new term discards the incomplete command.
     let directory = TempDir::new().unwrap();
     let (mut machine, recorder) = state_machine(directory.path());
     let terms = [(1, a), (1, b), (2, small(1)), (2, c), (2, d)];
@@ -207,8 +207,7 @@ async fn what_is_interleaved_takes_effect_once_and_whole_or_not_at_all() {
     assert_eq!(recorder.seqs(), [1]);
 }
 
-/// The node dies in the middle, after a persist. The log must still have all chunks, and the commands between them come
-/// again.
+/// The node crashes between two chunks, after a persist. The log must still have all chunks, and the commands between them are replayed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_persist_within_a_command_that_is_interleaved_is_one_before_its_first_chunk() {
     let directory = TempDir::new().unwrap();
@@ -271,7 +270,7 @@ async fn a_large_command_lets_others_go_before_it() {
     stop(&network).await;
 }
 
-/// What became of each proposal, by its number.
+/// The outcome of each proposal, by its number.
 type Outcomes = Arc<Mutex<BTreeMap<u64, Proposed>>>;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -347,7 +346,7 @@ async fn outlive_their_leader(interleave_from: usize) {
     for task in tasks {
         task.await.unwrap();
     }
-    // Each proposal without an outcome holds them. The last command could overtake an interleaved one.
+    // Wait for all pending proposals (each holds `outcomes`), or the last command could overtake an interleaved one.
     wait_until(|| (Arc::strong_count(&outcomes) == 1).then_some(())).await;
     // Every voter follows again once all have applied the same last command.
     let last = commit(&network, 1).await;

@@ -1,4 +1,4 @@
-//! A machine that records what it is given, and a cell of one around it.
+//! A state machine that records its input, and a single-voter cell that uses it.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(super) fn seq_of(command: &Command) -> u64 {
     transaction.header().base.seq.0
 }
 
-/// A machine that remembers what it was given.
+/// A state machine that records the entries it applies.
 #[derive(Clone, Default)]
 pub(super) struct Recorder(pub(super) Arc<Recorded>);
 
@@ -152,7 +152,7 @@ pub(super) fn incarnation(node: NodeId) -> Incarnation {
     Incarnation(u128::from(node.0) << 64 | 7)
 }
 
-/// A voter as the membership has it.
+/// The membership entry of a voter.
 pub(super) fn member(node: NodeId) -> Member {
     Member {
         address: format!("http://voter-{node}"),

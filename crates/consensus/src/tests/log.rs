@@ -1,4 +1,4 @@
-//! The log store below the handle: what was flushed is there after any crash.
+//! Tests `LogStore` directly: everything flushed survives any crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -24,7 +24,7 @@ use crate::state_machine::applied::Applied;
 use crate::types::{Cell, CellEntry, CellVote, CommittedLeaderId, LogId};
 use crate::*;
 
-/// A store of its own, below the handle.
+/// Opens a log store without a `Consensus`.
 fn store(directory: &DiskPath) -> LogStore {
     open(directory).unwrap()
 }
@@ -50,7 +50,7 @@ fn segments(log: &DiskPath) -> Vec<DiskPath> {
     segments
 }
 
-/// Entries of a quarter of a segment.
+/// An entry that fills a quarter of a segment.
 fn large(index: u64) -> CellEntry {
     CellEntry {
         log_id: at(1, index),
@@ -58,7 +58,7 @@ fn large(index: u64) -> CellEntry {
     }
 }
 
-/// The directory of a node, with a log of several segments from the third entry on, and of a vote at its end.
+/// A node's directory whose log has several segments, starts at the third entry, and ends with a vote.
 async fn filled() -> TempDir {
     let home = TempDir::new().unwrap();
     let mut log = store(&home.path().join("log"));
@@ -165,7 +165,7 @@ async fn a_log_cut_at_any_byte_of_its_last_record_opens_without_that_record() {
         assert_eq!(log.read_vote().await.unwrap(), Some(vote), "cut at {cut}");
         let entries = log.try_get_log_entries(0..10).await.unwrap();
         assert_eq!(entries, [entry(1, 0), entry(1, 1)], "cut at {cut}");
-        // It goes on from there, and keeps what it gets.
+        // The recovered log accepts new entries, and they survive a reopen.
         append(&mut log, vec![entry(3, 2)]).await;
         log.close();
         let mut log = store(&copy);
@@ -198,14 +198,14 @@ async fn a_damaged_byte_in_the_middle_is_not_opened() {
     );
 }
 
-/// A voter that forgot its vote may vote twice in a term. So damage must not pass for a torn write.
+/// A voter that loses its vote record may vote twice in a term. So corruption must not be mistaken for a torn write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bit_that_changes_in_the_last_vote_or_the_length_of_the_last_entry_is_not_opened() {
     let home = filled().await;
     let log = home.path().join("log");
     let last = segments(&log).pop().unwrap();
     let good = std::fs::read(&last).unwrap();
-    // Type, vote, CRC.
+    // Offset of the last record, which consists of type, vote and CRC.
     let vote = good.len() - (4 + 17 + 8);
     for byte in vote..good.len() {
         let mut rotten = good.clone();
@@ -221,7 +221,7 @@ async fn a_bit_that_changes_in_the_last_vote_or_the_length_of_the_last_entry_is_
     append(&mut opened, vec![entry(7, 12)]).await;
     opened.close();
     let good = std::fs::read(&last).unwrap();
-    // Type, log id, kind of the payload: then its length.
+    // The payload's length follows the record type, the log id and the payload's kind.
     let length = vote + (4 + 17 + 8) + (4 + 16 + 1);
     let mut rotten = good.clone();
     rotten[length + 2] ^= 1;
@@ -352,7 +352,7 @@ async fn a_read_is_bounded_in_bytes_and_never_empty() {
     assert_eq!(log.limited_get_log_entries(9, 9).await.unwrap(), []);
     assert_eq!(log.try_get_log_entries(0..9).await.unwrap(), entries);
 
-    // openraft collects the entries to apply, so they must hold no commands. The machine gets those all the same.
+    // openraft buffers all entries to apply, so they must hold no commands. The state machine still receives the commands.
     let streamed: Vec<_> = log
         .entries_stream(1..=8)
         .await
@@ -390,7 +390,7 @@ async fn a_vote_closes_the_fence_and_survives() {
     assert_eq!(reopened.newest(), Term(5));
 }
 
-/// The log of version 1 as a file: written the same today, and read for ever.
+/// The golden log of version 1 must stay readable, and be written identically.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_golden_log_of_version_1_is_read_and_written_the_same() {
     const SEGMENT: &str = "r-00_000_000_000_000_000_000.wal";
@@ -442,7 +442,7 @@ async fn the_golden_log_of_version_1_is_read_and_written_the_same() {
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries[1..]);
 }
 
-/// A follower's stream that is about to end may still ask.
+/// A replication stream that is about to end may still request purged entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_follows_a_purged_entry_is_not_read_in_its_place() {
     let directory = TempDir::new().unwrap();
@@ -456,7 +456,7 @@ async fn what_follows_a_purged_entry_is_not_read_in_its_place() {
     assert!(matches!(&applied[..], [Err(_)]), "{applied:?}");
 }
 
-/// A reader that leaves to openraft all that openraft can do.
+/// A log reader that uses all of openraft's default method implementations.
 struct Plain(LogStore);
 
 impl RaftLogReader<Cell> for Plain {
@@ -472,7 +472,7 @@ impl RaftLogReader<Cell> for Plain {
     }
 }
 
-/// openraft documents other ids than those that it finds and needs.
+/// Compares with openraft's implementation, because its documentation describes other key log ids than it needs.
 #[tokio::test]
 async fn key_ids_are_those_of_openrafts_own_search() {
     let home = TempDir::new().unwrap();

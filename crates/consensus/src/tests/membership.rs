@@ -1,5 +1,5 @@
-//! The cell changes while it works. Acknowledged writes stay, new members have them, removed members decide nothing,
-//! and every proposal has one outcome.
+//! Membership changes under load. Acknowledged writes stay, new members have them, removed members decide nothing, and every proposal
+//! has one outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl Writers {
         record.values().filter(committed).count()
     }
 
-    /// Waits until so many more are committed.
+    /// Waits until `count` more proposals are committed.
     async fn more(&self, count: usize) {
         let before = self.committed();
         wait_until(|| (self.committed() >= before + count).then_some(())).await;
@@ -82,7 +82,7 @@ impl Writers {
     }
 }
 
-/// Waits until every one of them has applied the same, and checks it against the record.
+/// Waits until all `recorders` have applied the same entries, and checks those against the outcomes in `record`.
 async fn check(record: &BTreeMap<u64, Proposed>, recorders: &[&Recorder]) {
     let committed: BTreeSet<u64> = of(record, |o| matches!(o, Proposed::Committed { .. }));
     let refused: BTreeSet<u64> = of(record, |o| matches!(o, Proposed::Refused(_)));
@@ -115,7 +115,7 @@ async fn change(network: &TestNetwork, add: BTreeSet<NodeId>, remove: BTreeSet<N
     changed.unwrap();
 }
 
-/// Starts a node on an empty disk and takes it in as a learner; returns when it has about everything.
+/// Starts a node on an empty disk and adds it as a learner. Returns when it has nearly caught up.
 async fn learn(network: &TestNetwork, root: &DiskPath, node: NodeId) -> Recorder {
     let recorder = start_voter(network, voter_config(root, node)).await;
     let (_, leader, _) = network.leader().await;
@@ -161,7 +161,7 @@ async fn a_node_joins_under_writes_and_its_vote_counts() {
     )
     .await;
 
-    // Without the two that joined there is no majority, with one of them there is.
+    // From here on, a majority needs at least one of the two new voters.
     network.cut_off(NodeId(2));
     commit(&network, 1_000_000).await;
     network.heal();
@@ -192,7 +192,7 @@ async fn a_dead_voter_is_replaced_in_one_change_under_writes() {
     recorders.remove(&dead);
     check(&record, &recorders.values().collect::<Vec<_>>()).await;
 
-    // The one that was replaced comes back, and disturbs nobody.
+    // The replaced voter reconnects, and must not disrupt the cell.
     let (_, leader, term) = network.leader().await;
     network.heal();
     for seq in 1_000_000..1_000_050 {
@@ -227,7 +227,7 @@ async fn a_leader_that_is_to_go_hands_over_first() {
     stop(&network).await;
 }
 
-/// If writes went on only after an election timeout or the end of a lease, they would never go on here.
+/// Transfers leadership under writes. Timeouts are off, so waiting for an election or a lease expiry would hang the test.
 async fn check_transfer(count: u64, named: bool) {
     let root = TempDir::new().unwrap();
     let (network, recorders) = cell_with(count, root.path(), without_timeouts).await;
@@ -265,7 +265,7 @@ async fn a_leadership_of_five_goes_to_the_most_advanced_voter() {
     check_transfer(5, false).await;
 }
 
-/// Proposals are not held back for ever for a successor that never gets there.
+/// Proposals must not be blocked for ever by a transfer to a voter that never catches up.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leadership_stays_when_the_successor_does_not_catch_up() {
     let root = TempDir::new().unwrap();
@@ -275,7 +275,7 @@ async fn a_leadership_stays_when_the_successor_does_not_catch_up() {
     let to = *recorders.keys().find(|node| **node != old).unwrap();
     network.cut_off(to);
     commit(&network, 2).await;
-    // It lacks an entry.
+    // The transfer fails, because its target lacks an entry.
     let handed_over = leader.transfer(Some(to), Duration::from_millis(600)).await;
     assert!(
         matches!(handed_over, Err(MembershipError::NoQuorum { .. })),
@@ -335,7 +335,7 @@ async fn changes_that_cannot_be_are_told_apart() {
         Err(MembershipError::OtherMember { node: other, known })
     );
 
-    // What is so already needs no change.
+    // A change that is already in effect succeeds as a no-op.
     let done = leader.add_learner(other, member(other), within).await;
     assert_eq!(done, Ok(()));
     let done = leader
@@ -343,7 +343,7 @@ async fn changes_that_cannot_be_are_told_apart() {
         .await;
     assert_eq!(done, Ok(()));
 
-    // Without a quorum a change does not happen, and while it does not a second one has to wait.
+    // Without a quorum the first change cannot commit, and it blocks the second.
     for other in recorders.keys().filter(|other| **other != node) {
         network.cut_off(*other);
     }
@@ -384,7 +384,7 @@ async fn a_change_left_half_way_is_finished() {
     stop(&network).await;
 }
 
-/// The voter's promises were on the lost disk.
+/// A voter that lost its disk also lost its votes and acknowledged entries, so it must not take part.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_on_another_disk_takes_no_part() {
     let root = TempDir::new().unwrap();
@@ -396,7 +396,7 @@ async fn a_voter_on_another_disk_takes_no_part() {
     voter.stop().await;
     drop(voter);
 
-    // Its log on another disk: a copy, or a directory half restored.
+    // The voter's log under another incarnation, as in a copied or half-restored directory.
     let copied = ConsensusConfig {
         incarnation: Incarnation(99),
         ..voter_config(root.path(), lost)
@@ -416,12 +416,12 @@ async fn a_voter_on_another_disk_takes_no_part() {
     let returned = network.voter(lost);
     assert_eq!(returned.metrics().appended, None);
     assert_eq!(recorder.seqs(), Vec::<u64>::new());
-    // Nor does it count for a majority.
+    // The voter with the new disk does not count towards a majority.
     let third = recorders.keys().find(|n| **n != lost && **n != leading);
     let (_, leader, term) = network.leader().await;
     network.cut_off(*third.unwrap());
     let (done, outcome) = oneshot::channel();
-    // Dropped at the end of the test, when nobody waits any more.
+    // The send may fail: the callback can run at the end of the test, after the receiver is gone.
     leader.propose(term, command(31), |proposed| drop(done.send(proposed)));
     let outcome = tokio::time::timeout(Duration::from_secs(1), outcome).await;
     assert!(

@@ -32,11 +32,11 @@ pub(super) struct NetworkState {
     pub(super) hold_answers: watch::Sender<bool>,
     /// Appends with entries that have arrived.
     pub(super) appends: AtomicU64,
-    /// Voters that say that they read no deltas, and how often each has.
+    /// Voters that report no support for deltas, and how often each has reported it.
     pub(super) old: Mutex<BTreeMap<NodeId, u64>>,
 }
 
-/// One voter's transport on that network.
+/// One voter's transport on the test network.
 pub(super) struct TestTransport {
     pub(super) node: NodeId,
     pub(super) network: TestNetwork,
@@ -63,7 +63,7 @@ impl TestNetwork {
         self.0.cut_off.lock().clear();
     }
 
-    /// Waits until one that is not cut off leads.
+    /// Waits until a connected voter is the leader.
     pub(super) async fn leader(&self) -> (NodeId, Consensus, Term) {
         let found = wait_until(|| {
             // The locks are taken in the same order as in `reach`.

@@ -1,4 +1,4 @@
-//! A cell of one: what is acknowledged survives, what is refused leaves no trace.
+//! A single-voter cell: acknowledged proposals survive, and refused ones leave no trace.
 
 use tidemark_host::TempDir;
 use tidemark_host::budget::{Budget, Sizes};
@@ -11,7 +11,7 @@ use crate::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cell_of_one_leads_at_once_and_commits() {
     let directory = TempDir::new().unwrap();
-    // It would miss the deadline if it waited for an election timeout.
+    // The voter would miss the deadline if it waited for an election timeout.
     let config = ConsensusConfig {
         election_min: 2 * DEADLINE,
         election_max: 3 * DEADLINE,
@@ -301,7 +301,7 @@ async fn a_purged_log_without_the_file_of_what_is_durable_is_not_opened() {
     assert!(matches!(error, ConsensusError::Gap { .. }), "{error}");
 }
 
-/// A voter that begins a new log beside what was applied from the old has forgotten whom it voted for.
+/// A voter that has applied state but no log has lost its vote, so it must not start with an empty log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_is_gone_is_not_begun_anew_beside_what_was_applied() {
     let directory = TempDir::new().unwrap();

@@ -28,7 +28,7 @@ impl SlowDisk for HeldDisk {
         let mut held = self.held.subscribe();
         let runtime = self.runtime.clone();
         self.runtime.spawn(async move {
-            // The disk is gone with the test.
+            // The wait fails only when the test ends and drops the disk.
             if held.wait_for(|held| !held).await.is_ok() {
                 runtime.spawn_blocking(move || flush()());
             }
@@ -59,7 +59,7 @@ async fn cell_on_disks(root: &DiskPath) -> (TestNetwork, Disks) {
     (network, disks)
 }
 
-/// What the leader has in flight to the one follower that it reaches, whose disk hangs.
+/// A cell with a proposal in flight to the only reachable follower, whose disk hangs.
 struct Hanging {
     network: TestNetwork,
     disk: Arc<HeldDisk>,
@@ -127,7 +127,7 @@ async fn a_disk_that_hangs_costs_no_lease_and_nothing_is_committed_on_it() {
             timeout(DEADLINE, renewed).await.expect("a new lease");
         }
     }
-    // Each of these takes a round of heartbeats.
+    // Each confirmation takes a round of heartbeats.
     for _ in 0..200 {
         leader.confirm(DEADLINE).await.unwrap();
         leader.confirm_by_lease(DEADLINE).await.unwrap();

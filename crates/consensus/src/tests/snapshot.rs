@@ -52,7 +52,7 @@ impl World {
         world
     }
 
-    /// Commits so many more, each of about 256 KiB.
+    /// Commits `count` more transactions of about 256 KiB each.
     async fn write(&mut self, count: u64) {
         for _ in 0..count {
             self.written += 1;
@@ -69,8 +69,7 @@ impl World {
         }
     }
 
-    /// Writes more than a leader keeps, makes it durable and purges. A voter that is away is beyond reach
-    /// of the log from then on.
+    /// Writes more log than a leader retains, persists and purges. A disconnected voter then needs a snapshot.
     async fn write_beyond_reach(&mut self) -> LogIndex {
         self.write(30).await;
         let (_, leader, _) = self.network.leader().await;
@@ -87,7 +86,7 @@ impl World {
         *others.next().unwrap()
     }
 
-    /// Waits until all have applied all that was committed.
+    /// Waits until every voter has applied all committed entries.
     async fn settled(&self) {
         let expected: Vec<_> = (1..=self.written).collect();
         for (node, recorder) in &self.recorders {
@@ -130,7 +129,7 @@ async fn a_voter_beyond_reach_of_the_log_installs_a_snapshot_and_follows() {
     world.settled().await;
     assert_eq!(world.installs(behind).len(), 1);
 
-    // It has a place of its own to start from now.
+    // The voter can now restart from the snapshot that it installed.
     world.kill(behind).await;
     world.write(1).await;
     world.start(behind).await;
@@ -142,7 +141,7 @@ async fn a_voter_beyond_reach_of_the_log_installs_a_snapshot_and_follows() {
     stop(&world.network).await;
 }
 
-/// Fetching databases takes minutes. For as long, the cell would be down to what the others can do.
+/// Installing a snapshot can take minutes. The voter must still count towards the quorum during that time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_installs_goes_on_following_and_voting() {
     let mut world = World::new().await;
@@ -201,13 +200,13 @@ async fn stopping_does_not_wait_for_an_install() {
     wait_until(|| (!world.installs(behind).is_empty()).then_some(())).await;
     let stopping = tokio::time::timeout(DEADLINE, world.kill(behind));
     stopping.await.expect("it stops");
-    // And begins again where it was.
+    // After a restart the voter catches up.
     world.start(behind).await;
     world.settled().await;
     stop(&world.network).await;
 }
 
-/// The leader's last proposals are in its log alone, and that log is replaced before they meet their end.
+/// The old leader's last proposals are only in its own log, and a snapshot replaces that log while they are pending.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proposal_pending_when_a_snapshot_replaces_the_log_is_unknown_once() {
     let mut world = World::new().await;
@@ -250,7 +249,7 @@ fn copy(from: &DiskPath, to: &DiskPath) {
     }
 }
 
-/// The machine has the state, and the node dies before `applied` records it.
+/// The state machine has installed the snapshot, and the node crashes before the `applied` file records it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_between_install_and_the_note_of_it_installs_again() {
     let mut world = World::new().await;
@@ -266,7 +265,7 @@ async fn a_crash_between_install_and_the_note_of_it_installs_again() {
     held.send_replace(true);
     world.network.heal();
     wait_until(|| (!world.installs(behind).is_empty()).then_some(())).await;
-    // The leader must not hear of the end: no crash takes back what a voter has confirmed.
+    // The leader must not receive the install's acknowledgement: a real crash never undoes what a voter acknowledged.
     world.network.cut_off(behind);
     held.send_replace(false);
     wait_until(|| (world.recorders[&behind].seqs().len() > 10).then_some(())).await;
@@ -288,7 +287,7 @@ async fn a_crash_between_the_note_of_an_install_and_the_log_starts_from_the_note
     let mut world = World::new().await;
     let (old, deposed, old_term) = world.network.leader().await;
     world.network.cut_off(old);
-    // More entries than the others are about to have.
+    // Append more entries than the other voters will have.
     for seq in 100..150 {
         deposed.propose(old_term, command(seq), |_| ());
     }
@@ -311,7 +310,7 @@ async fn a_crash_between_the_note_of_an_install_and_the_log_starts_from_the_note
     std::fs::write(home.join("log.synced"), synced).unwrap();
 
     world.start(old).await;
-    // The new machine has no memory. The installed state counts as being on its disk.
+    // The restarted `Recorder` is empty. Give it the installed state, which a real state machine has on disk.
     let recorder = &world.recorders[&old];
     recorder.0.applied.lock().splice(0..0, manifest);
     world.write(2).await;

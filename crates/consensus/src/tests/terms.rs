@@ -52,7 +52,7 @@ async fn work_of_a_term_is_not_appended_two_terms_later_by_the_same_leader() {
     stop(&network).await;
 }
 
-/// Flushed by the leader alone, then the process is gone: a successor never had it, so it goes from the disk too.
+/// Only the leader flushed these entries before it stopped. Its successor lacks them, so they are truncated after the restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tail_that_a_majority_lacks_is_gone_after_the_leader_restarts() {
     let root = TempDir::new().unwrap();
@@ -105,7 +105,7 @@ async fn a_proposal_is_refused_while_the_lease_is_old_and_the_next_accepted_in_t
             let (node, leader, term) = network.leader().await;
             let others = recorders.keys().copied().filter(|other| *other != node);
             others.for_each(|other: NodeId| {
-                // A leader without a lease is silent for so long that the others would always replace it.
+                // Disable elections: a leader without a lease is silent for so long that the followers would always replace it.
                 network
                     .voter(other)
                     .inner
@@ -120,7 +120,7 @@ async fn a_proposal_is_refused_while_the_lease_is_old_and_the_next_accepted_in_t
                 let send = move |proposed| drop(done.send(proposed));
                 leader.propose(term, command(seq), send);
                 seq += 1;
-                // One that was accepted has no outcome as long as the others are cut off.
+                // An accepted proposal has no outcome while the followers are disconnected.
                 let answer = tokio::time::timeout(Duration::from_millis(10), answer).await;
                 if let Ok(Ok(Proposed::Refused(refusal))) = answer {
                     break refusal;

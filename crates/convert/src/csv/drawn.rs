@@ -1,16 +1,16 @@
-//! Recognises tables that sqlite3 and other shells draw for people, and refuses those whose cells cannot be told apart.
+//! Recognises the text tables that sqlite3 and other shells print, and refuses those that cannot be parsed reliably.
 //!
-//! A table between bars is read, as long as each line is one row and no cell has a bar.
+//! A table delimited by `|` is accepted, as long as each line is one row and no cell contains `|`.
 
 use anyhow::bail;
 
 /// The number of lines that decide whether a text is in columns.
 const SAMPLE_LINES: usize = 100;
-/// A gap between columns is looked for within so many characters.
+/// How many characters of a line are searched for a gap between columns.
 const WIDTH_MAX: usize = 1000;
 const ADVICE: &str = "write the rows with `sqlite3 -csv -header`, or `--mode csv` of our shell";
 
-/// Fails if the text is drawn in a way that would be misread. Returns a note if that is possible, but unlikely.
+/// Fails if the text is a formatted table that would be misread. Returns a note if that is possible, but unlikely.
 pub(super) fn check(text: &str) -> anyhow::Result<Option<String>> {
     let lines: Vec<_> = filled(text)
         .map(|(_, line)| line)
@@ -64,7 +64,7 @@ fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
     {
         "it has no bottom border, so it seems to be cut off".to_owned()
     } else if is_table && rules.nth(3).is_some() {
-        // sqlite3 draws a rule below each row once any of them has several lines.
+        // sqlite3 prints a separator line below each row once any row has several lines.
         let mut pairs = rows().zip(rows().skip(1));
         match pairs.find(|((one, _), (next, _))| one + 1 == *next) {
             Some(((number, _), _)) => format!("the row on line {number} has several lines"),
@@ -75,7 +75,7 @@ fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
             let first = line.split('|').nth(1);
             first.is_some_and(|cell| cell.trim().parse::<i64>().is_ok())
         };
-        // A first column of integers hardly has line breaks.
+        // If every line begins with an integer, each is probably its own row, so only warn.
         if rows()
             .filter(|(_, line)| !is_rule(line))
             .skip(1)
@@ -96,12 +96,12 @@ fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
     )
 }
 
-/// Finds a line that has empty cells where the line above has values. It may be a row with NULLs, or the rest of a text with
-/// a line break. Without rules between the rows, nothing tells which.
+/// Finds a line that has empty cells where the line above has values. It may be a row with NULLs, or the rest of a text with a line
+/// break. Without separator lines, the two look the same.
 fn continued_row(text: &str, is_table: bool) -> Option<usize> {
     let mut lines = filled(text).skip(usize::from(is_table));
     let ((_, header), (_, rule)) = (lines.next()?, lines.next()?);
-    // Other programs, and people, write a row on one line.
+    // This is not sqlite3's format. Other programs, and people, write each row on one line.
     if rule.contains([' ', ':']) || header.chars().count() != rule.len() {
         return None;
     }
@@ -115,11 +115,11 @@ fn continued_row(text: &str, is_table: bool) -> Option<usize> {
     let mut found = None;
     for (number, row) in rows {
         let is_part = row.iter().zip(&above).all(|(has, above)| *above || !has);
-        // A table has no rules between its rows only if none has several lines, or if there is just one.
+        // `.mode table` omits separators only if no row spans lines, or if there is one row. This line is a second row.
         if is_table && !is_part {
             return None;
         }
-        // Few cells of a row have line breaks.
+        // A continuation line is mostly empty, because few cells of a row have line breaks.
         let values = row.iter().filter(|has| **has).count();
         if is_part && row != above && (2 * values <= row.len() || row.first() == Some(&false)) {
             found.get_or_insert(number);
@@ -132,7 +132,7 @@ fn continued_row(text: &str, is_table: bool) -> Option<usize> {
 /// Whether all cells are literals of SQL, and some are between apostrophes.
 fn is_mode_quote(lines: &[&str]) -> bool {
     let sample = lines.join("\n");
-    // One apostrophe stands for each pair of them, and for what they enclose.
+    // Collapse each quoted string to a single apostrophe.
     let outline = Vec::from_iter(sample.split('\'').step_by(2)).join("'");
     let is_literal = |cell: &str| {
         let text = cell.trim_start_matches("unistr(").trim_end_matches(')');
@@ -142,7 +142,7 @@ fn is_mode_quote(lines: &[&str]) -> bool {
     outline.contains('\'') && outline.split([',', '\n']).all(is_literal)
 }
 
-/// Whether lines have `name = value`, with the signs below each other.
+/// Whether lines have the form `name = value`, with the `=` signs aligned.
 fn is_mode_line(lines: &[&str]) -> bool {
     let sign = |line: &str| {
         let (name, _) = line.split_once(" = ")?;

@@ -1,4 +1,4 @@
-//! Gives each cell of a header its column.
+//! Maps the names in a CSV header to the table's columns.
 
 use std::collections::HashSet;
 

@@ -28,7 +28,7 @@ pub(super) struct Layout<'t> {
     pub(super) first: Row<'t>,
     /// Whether each row begins with a name for which the header has no cell, as R writes it.
     pub(super) has_row_names: bool,
-    /// Whether it is written as our export writes one column. An empty line is NULL there.
+    /// Whether the file looks like our export of a single column, in which an empty line is NULL.
     pub(super) is_one_column_export: bool,
     body: Rows<'t>,
     last_line: u64,
@@ -130,10 +130,10 @@ impl<'t> Layout<'t> {
             .filter(move |row| !row.as_ref().is_ok_and(is_drawn))
     }
 
-    /// Returns the first line of a footer: a count of the rows, or a few short lines of text below the only gap.
+    /// Returns the first line of a footer: a row count, or a few short lines of text below the only blank line.
     fn footer(&self) -> Option<Row<'t>> {
         let is_short = |row: &Row<'_>| row.cells.len() < self.first.width();
-        // Most files end in a whole row, and need not be read for this.
+        // Fast path: if the last line is a full row, there is no footer, and the file need not be scanned.
         let rest = self
             .body
             .rest
@@ -389,7 +389,7 @@ impl<'t> Sample<'t> {
         let Some((header, below)) = self.rows[self.header..].split_first() else {
             return false;
         };
-        // Without R's quotes, a cell too many may come from a comma in a number or a text.
+        // Require quoted names, as R writes them. Otherwise the extra cell may come from a comma in a value.
         let mut names = header
             .cells
             .iter()
@@ -452,14 +452,14 @@ fn header_below_title(rows: &[Row<'_>], delimiter: u8) -> Option<usize> {
     {
         return None;
     }
-    // Each of these sets a header apart from the rows around it.
+    // Look for signs of a header: text above a column of numbers, a blank line before it, or narrow rows above it.
     let heads_figures = (0..width).any(|column| {
         let rows = below.iter().filter(|row| row.cells.len() >= width);
         let figures = rows.filter(|row| row.cells[column].is_figure()).count();
         !header.cells[column].is_figure() && 2 * figures > fitting
     });
-    // Single words are more likely the start of one column, in which later cells hold lists. With bars one word is
-    // enough, because our shell and our earlier exports do not quote them.
+    // Single words above are more likely the start of a one-column file whose later cells hold lists. With `|` one word is enough,
+    // because our shell and our earlier exports do not quote that character.
     let is_word =
         |row: &Row<'_>| row.cells.len() == 1 && !row.raw.contains(' ') && !row.cells[0].is_figure();
     let may_be_list =
@@ -495,7 +495,7 @@ fn is_spaced(rows: &Rows<'_>) -> bool {
     cells.peek().is_some() && cells.all(|cell| cell.starts_with(' '))
 }
 
-/// Whether this is a line that psql, mysql or Markdown draws in a table.
+/// Whether this is a separator line in a table of psql, mysql or Markdown.
 fn is_rule(row: &Row<'_>, dialect: Dialect) -> bool {
     dialect.delimiter == b'|'
         && row.raw.contains("---")

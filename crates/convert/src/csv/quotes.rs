@@ -1,7 +1,7 @@
-//! Decides what quotation marks mean.
+//! Decides whether quotation marks enclose cells or are literal text.
 //!
-//! Between tabs there are two customs. Spreadsheets and our export quote cells as in CSV. Databases and scripts write
-//! them as they are.
+//! Tab-separated files follow two conventions. Spreadsheets and our export quote cells as in CSV. Databases and scripts write cells
+//! unquoted.
 
 use anyhow::bail;
 
@@ -71,7 +71,7 @@ fn first_typed_mark(rows: &Rows<'_>, known: Option<&Table>) -> Option<u64> {
             first.get_or_insert(line);
         }
     }
-    // A program quotes either all texts, or those that need it.
+    // A program that quotes does so for all texts, or for those that need it. Any other pattern means literal quotes.
     first
         .filter(|_| has_stray || has_bare_text && !has_needed && !quotes_among_numbers(rows, known))
 }
@@ -80,7 +80,7 @@ fn first_typed_mark(rows: &Rows<'_>, known: Option<&Table>) -> Option<u64> {
 fn quotes_among_numbers(rows: &Rows<'_>, known: Option<&Table>) -> bool {
     let mut rows = rows.filled();
     let names = rows.next().map(|header| header.cells).unwrap_or_default();
-    // For each column: it has quotes, numbers, and texts without quotes.
+    // For each column: whether it has quoted cells, numbers, and unquoted texts.
     let mut seen = vec![(false, false, false); names.len()];
     for row in rows {
         for ((quotes, numbers, texts), cell) in seen.iter_mut().zip(&row.cells) {
@@ -99,7 +99,7 @@ fn quotes_among_numbers(rows: &Rows<'_>, known: Option<&Table>) -> bool {
         })
 }
 
-/// Whether a row has several lines that would each be a row, with figures in the same columns.
+/// Whether a row has several lines that would each be a row, with numbers in the same columns.
 fn swallows_rows(row: &Row<'_>, dialect: Dialect) -> bool {
     if row.cells.len() == 1 || !row.raw.contains(['\n', '\r']) || row.raw.contains("\"\"") {
         return false;

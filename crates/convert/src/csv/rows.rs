@@ -11,7 +11,7 @@ pub(super) struct Dialect {
     pub(super) delimiter: u8,
     /// Whether quotation marks enclose cells.
     pub(super) has_quotes: bool,
-    /// Whether the spaces around cells are only there for the eye.
+    /// Whether the spaces around cells are only padding, to be trimmed.
     pub(super) is_spaced: bool,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Rows<'t> {
 
 #[derive(Debug)]
 pub(super) struct Row<'t> {
-    /// There is at least one.
+    /// A row has at least one cell.
     pub(super) cells: Vec<Cell<'t>>,
     pub(super) line: u64,
     /// The row as it is written, without its line end.
@@ -66,12 +66,12 @@ impl<'t> Iterator for Rows<'t> {
 }
 
 impl<'t> Rows<'t> {
-    /// Returns the rest of the line, and moves behind its end: LF, CRLF or CR.
+    /// Returns the rest of the line, and advances past its line ending: LF, CRLF or CR.
     pub(super) fn take_line(&mut self) -> &'t str {
         let (line, end) = self
             .rest
             .split_at(self.rest.find(['\r', '\n']).unwrap_or(self.rest.len()));
-        // Python on Windows doubles the CR, unless it is told not to.
+        // Python on Windows writes CR CR LF by default.
         let mut ends = ["\n", "\r\n", "\r\r\n", "\r"].iter();
         self.rest = ends.find_map(|one| end.strip_prefix(one)).unwrap_or(end);
         self.line += 1;
@@ -108,7 +108,7 @@ impl<'t> Rows<'t> {
             && let Some(inside) = self.behind_spaces(self.rest).strip_prefix('"')
         {
             let is_indented = typed.starts_with(' ') && !self.dialect.is_spaced;
-            // A text such as `"Heroes" live` only begins with a quotation.
+            // A cell such as `"Heroes" live` is not quoted: it merely begins with a quotation mark.
             let is_quotation = || {
                 typed.matches('"').count() % 2 == 0
                     && !typed.ends_with('"')
@@ -144,7 +144,7 @@ impl<'t> Rows<'t> {
         })
     }
 
-    /// Splits the text behind an opening quote at the closing one.
+    /// Splits the text after an opening quote into the quoted part and what follows the closing quote.
     fn quoted(&self, inside: &'t str) -> Result<(&'t str, &'t str), QuoteError> {
         let mut end = 0;
         loop {
@@ -213,7 +213,7 @@ impl Cell<'_> {
             .all(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'))
     }
 
-    /// Whether it looks like a number, an amount or a date, and so not like a name.
+    /// Whether the cell looks like a number, an amount or a date, and so not like a column name.
     pub(super) fn is_figure(&self) -> bool {
         let text = self.text.trim_start_matches([' ', '-', '+', '$', '€', '£']);
         text.starts_with(|first: char| first.is_ascii_digit())

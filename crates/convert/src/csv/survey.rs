@@ -11,7 +11,7 @@ use crate::options::RowOptions;
 use crate::shown;
 use crate::table::{Affinity, Column};
 
-/// What the cells of a column have in common.
+/// Statistics on the cells of one column, for inferring its type.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Survey {
     empty: u64,
@@ -21,7 +21,7 @@ pub(super) struct Survey {
     /// Cells that would be bytes in a BLOB column.
     hex: u64,
     words: Cells,
-    /// Whether any of the words is more than a number with a currency or with thousands.
+    /// Whether any cell in `words` is real text, not just a number with a currency sign or thousands separators.
     has_prose: bool,
     /// Numbers that would not print the same again, such as `007` and `+49`.
     codes: Cells,
@@ -29,18 +29,18 @@ pub(super) struct Survey {
     doubtful: Cells,
     /// Numbers with a comma, which may be a decimal one.
     commas: Cells,
-    /// Numbers that a double does not hold.
+    /// Numbers that would lose digits as a 64-bit integer or a double.
     long: Cells,
-    /// Numbers such as `1.234`, whose point may set thousands apart.
+    /// Numbers such as `1.234`, whose point may be a thousands separator.
     thousands: Cells,
-    /// Numbers such as `1.5`, whose point cannot.
+    /// Numbers such as `1.5`, whose point must be a decimal point.
     points: Cells,
     /// Numbers such as `1.10`, which may be versions if others have one decimal.
     padded: Cells,
     has_one_decimal: bool,
     /// Words that other programs write for NULL.
     nulls: Cells,
-    /// Those of them that have no quotes.
+    /// The cells in `nulls` that are not quoted.
     bare_nulls: Cells,
     quoted_words: Cells,
     /// Cells such as `""`, which may be empty texts or missing numbers.
@@ -49,11 +49,11 @@ pub(super) struct Survey {
     pub(super) has_bare_number: bool,
 }
 
-/// The cells of one kind.
+/// The count of the cells of one kind, with an example.
 #[derive(Clone, Debug, Default)]
 struct Cells {
     count: u64,
-    /// The first of them with its line, for a message.
+    /// The first such cell and its line number, formatted for a message.
     first: Option<String>,
 }
 
@@ -153,7 +153,7 @@ impl Survey {
         }
     }
 
-    /// Explains why a new column is text, if it looks like one of numbers.
+    /// Explains why a new column is TEXT, if it looks numeric.
     pub(super) fn why_text(&self, options: &RowOptions) -> Option<String> {
         if let Some(word) = &self.words.first {
             if !self.has_prose {
@@ -184,7 +184,7 @@ impl Survey {
         Some(format!("is text, to keep {code} as it is written"))
     }
 
-    /// Fails if the points of a numeric column cannot all mean the same.
+    /// Fails if, with `--decimal-comma`, a numeric column uses `.` both as a decimal point and as a thousands separator.
     pub(super) fn check(&self, column: &Column, options: &RowOptions) -> anyhow::Result<()> {
         if column.affinity.is_numeric()
             && let Some(mixed) = self.mixed_points(options)
@@ -197,7 +197,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Lists what the column makes of the cells that the user may not expect. Each text follows the column's name.
+    /// Returns notes on conversions that may surprise the user. Each is printed after the column's name.
     pub(super) fn remarks(
         &self,
         column: &Column,
@@ -292,7 +292,7 @@ impl Survey {
     }
 }
 
-/// Whether a cell may as well be an article number, a rank or an address.
+/// Whether a numeric-looking cell may instead be a product code (`12E3`), an ordinal (`1.`) or an IP address.
 fn is_doubtful(number: Number<'_>, text: &str) -> bool {
     let is_scientific = |exponent: &str| {
         number.fraction.is_some()

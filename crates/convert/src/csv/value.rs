@@ -15,7 +15,7 @@ pub(super) fn takes_default(cell: &Cell<'_>, column: &Column, options: &RowOptio
     column.has_default && (column.is_required || options.use_defaults) && is_missing(cell, column)
 }
 
-/// Whether the cell has no value. `""` is one, except for a numeric column that keeps no empty texts.
+/// Whether the cell has no value. `""` counts as a value, except in a numeric column that keeps no empty texts.
 fn is_missing(cell: &Cell<'_>, column: &Column) -> bool {
     match column.affinity.is_numeric() {
         true if cell.is_blank() => !(cell.is_quoted && column.keeps_empty_texts),
@@ -25,7 +25,7 @@ fn is_missing(cell: &Cell<'_>, column: &Column) -> bool {
     }
 }
 
-/// Whether the quotes of a cell say that it is a text. A number such as `1,5` needs them for its comma.
+/// Whether a cell's quotes mark it as text. They do not for `1,5`, which needs quotes because of its comma.
 pub(super) fn is_quoted_word(cell: &Cell<'_>) -> bool {
     let has_digit = || cell.text.contains(|one: char| one.is_ascii_digit());
     let may_be_number = cell.text.contains(',') && has_digit();
@@ -86,7 +86,7 @@ fn write_numeric(
             shown(text)
         );
     }
-    // PostgreSQL writes only the first letter.
+    // PostgreSQL writes booleans as `t` and `f`.
     match (affinity, &*text.to_ascii_lowercase()) {
         (Affinity::Boolean, "true" | "t") | (Affinity::Integer, "true") => out.push(b'1'),
         (Affinity::Boolean, "false" | "f") | (Affinity::Integer, "false") => out.push(b'0'),
@@ -105,7 +105,7 @@ fn write_numeric(
     Ok(())
 }
 
-/// Returns the digits of bytes as our export, PostgreSQL, MySQL or SQLite's `quote` writes them.
+/// Returns the hex digits of a blob as our export, PostgreSQL, MySQL or SQLite's `quote` writes it.
 pub(super) fn hex_digits(text: &str) -> Option<&str> {
     let digits = match text.split_at_checked(2) {
         Some(("\\x" | "0x", digits)) => digits,

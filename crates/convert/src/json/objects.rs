@@ -9,18 +9,18 @@ use serde_json::value::RawValue;
 
 use crate::shown;
 
-/// Cloudflare's API has the rows in `results` of each `result`.
+/// How many levels of response envelopes are unwrapped. Cloudflare's API has the rows in `results` of each `result`.
 const ANSWERS_NESTED_MAX: usize = 2;
 
-/// One object after another.
+/// Iterates over the row objects in a JSON text.
 pub(super) struct Objects<'t> {
     text: &'t str,
-    /// The unread part of the text, and of each answer that is open.
+    /// A stack with the unread part of the text, and of each D1 response that is being unwrapped.
     open: Vec<Part<'t>>,
-    /// Whether an answer of D1 stands for the rows in it.
+    /// Whether a D1 response object is unwrapped into its rows, instead of being one row.
     opens_answers: bool,
     pub(super) has_opened_answer: bool,
-    /// Lines are counted up to here.
+    /// The byte offset up to which lines have been counted.
     counted: usize,
     /// The line on which the last object begins.
     pub(super) line: u64,
@@ -68,7 +68,7 @@ impl<'t> Objects<'t> {
                 .map(str::trim_start)
             {
                 Some("") => continue,
-                // A program that fetches pages writes a list for each.
+                // Accept several arrays in a row, as a paginating program writes them.
                 Some(more) if more.starts_with('[') => {
                     self.open.push(Part::new(more));
                     continue;
@@ -98,7 +98,7 @@ impl<'t> Objects<'t> {
         Ok(None)
     }
 
-    /// Gives an error its place in the file, and names what other languages allow there.
+    /// Adds the line and column to a parse error, and a hint for non-JSON syntax such as `NaN` or `None`.
     fn explain(&self, error: &serde_json::Error) -> anyhow::Error {
         // The parser counts from the start of this object.
         let (before, rest) = self.text.split_at(self.counted);

@@ -46,7 +46,7 @@ impl Database {
     }
 }
 
-/// Runs `.import` with these words. Unless `columns` is empty, the table `t` exists with them. Also returns the notes.
+/// Runs `.import` with the arguments in `words`. Unless `columns` is empty, the table `t` exists with them. Also returns the notes.
 pub(super) fn import(
     words: &str,
     columns: &str,

@@ -1,4 +1,4 @@
-//! What we export, we import, in every format.
+//! Every export format can be imported again.
 
 use std::fs;
 
@@ -58,7 +58,7 @@ fn real(random: &mut Rng) -> f64 {
     if real.is_nan() { 0.0 } else { real }
 }
 
-/// Returns a value of a type as SQL.
+/// Returns a random SQL literal of the type `kind`.
 fn value(random: &mut Rng, kind: &str) -> String {
     let text = text(random, 4);
     let value = match kind {
@@ -125,7 +125,7 @@ fn random_tables_come_back_from_every_format() {
         let mut original = Database::new(&sql).unwrap();
         for format in [Sql, Sqlite, Csv, Tsv, Json, Jsonl] {
             let (file, _) = export(&mut original, format, false);
-            // JSON says the type of each value, so it needs no table.
+            // JSON values carry their types, so the table need not exist.
             let table = match format {
                 Sql | Sqlite => "",
                 Json if count > 0 => "",

@@ -21,11 +21,11 @@ use crate::api::{D1Gateway, Shared};
 
 /// The name under which the catalogue can be verified.
 const CATALOGUE: &str = "catalogue";
-/// After a move a replica replaces its copy, and for a moment can read neither. That is no damage.
+/// How long to retry while a replica replaces its copy of a moved database, which briefly looks like corruption.
 const NEW_COPY_WAIT: Duration = Duration::from_secs(2);
 const NEW_COPY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Verifies this node's copy of a database. Only a node that holds none has the leader verify its own.
+/// Verifies this node's copy of a database. A node without a copy forwards the request to the leader.
 pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let caller = &gateway.caller(Route::Verify, &head);
@@ -36,7 +36,7 @@ pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) ->
             return verify_copy(caller, DatabaseId::CATALOGUE, &options).await;
         }
         check_database(&name)?;
-        // `tidemark verify` also names folders: a local id, or the registry.
+        // `tidemark verify` may also pass the name of a data folder: a database's local id, or the registry's id.
         if gateway.directory.has_cells()
             && let Ok(id) = name.parse()
             && caller.rights(id).has(Right::Administer)

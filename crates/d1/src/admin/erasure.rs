@@ -39,7 +39,7 @@ pub(crate) async fn find(gateway: Shared, path: NamePath, request: Request) -> R
     gateway.answer(caller, &head, work).await
 }
 
-/// Erases a database. Doing so again finishes what an earlier request has begun, so it needs no request id.
+/// Erases a database. A retry completes an interrupted erasure, so no request id is needed.
 pub(crate) async fn erase(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let caller = &gateway.caller(Route::Delete, &head);
@@ -72,7 +72,7 @@ pub(crate) async fn erase(gateway: Shared, path: NamePath, request: Request) -> 
     gateway.answer(caller, &head, work).await
 }
 
-/// Has this node remove what it can of erased databases, and reports the rest. The request is never forwarded.
+/// Removes this node's leftover data of erased databases, and reports what remains. The request is never forwarded.
 pub(crate) async fn remains(gateway: Shared, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let caller = &gateway.caller(Route::Delete, &head);

@@ -32,7 +32,7 @@ struct Asked {
     limit: Option<String>,
 }
 
-/// Answers after the time that it has measured. The request is never forwarded.
+/// Measures the load for the requested time, then responds. The request is never forwarded.
 pub(crate) async fn measure(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let caller = &gateway.caller(Route::Analytics, &head);

@@ -1,8 +1,8 @@
 //! Joins the maps of all cells into the map of the cluster.
 //!
-//! Any node can do that, so the map does not depend on the home. It asks another cell's leader only when a client wants the
-//! map, one question at a time, and once a second at most. The question outlives the client's request, which waits for it only
-//! briefly, and not at all if the last one has just failed.
+//! Any node can join them, so the map does not depend on the home cell. A node fetches another cell's map from its leader on demand,
+//! one fetch at a time, and at most once a second. The fetch outlives the client's request, which waits for it only briefly, and not
+//! at all if the last fetch has just failed.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,13 +17,13 @@ use tidemark_protocol::{Failure, Region};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A cell is not asked again for this long.
+/// How long a cell's map is cached.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// How long a cell may take to answer, with a new connection and a search for its leader.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
-/// How long a request waits for the cells. The Rust client leaves the leader 750 ms.
+/// How long a request waits for the other cells. The Rust client's timeout for the leader is 750 ms.
 const REQUEST_WAIT: Duration = Duration::from_millis(400);
-/// A cell that has not answered for this long is away, even while a question is open.
+/// A cell that has not responded for this long counts as unreachable, even while a fetch is in flight.
 const AWAY_AFTER: Duration = Duration::from_secs(5);
 /// The Rust client keeps only this many nodes of a map.
 const CLIENT_NODES_MAX: usize = 64;
@@ -32,11 +32,11 @@ const CLIENT_NODES_MAX: usize = 64;
 #[derive(Default)]
 pub(crate) struct CellMaps(Mutex<BTreeMap<CellId, watch::Sender<Part>>>);
 
-/// What is known of one cell.
+/// One cell's cached map, and the state of its fetch.
 #[derive(Clone, Default)]
 struct Part {
     map: Option<ClusterMap>,
-    /// The last question ended at this time.
+    /// When the last fetch ended.
     ended: Option<Instant>,
     has_failed: bool,
     is_asking: bool,
@@ -47,14 +47,14 @@ impl Part {
         self.ended.is_none_or(|ended| ended.elapsed() >= age)
     }
 
-    /// Whether a request has nothing to wait for.
+    /// Whether a request need not wait: no fetch is in flight, or the last one failed recently.
     fn is_settled(&self) -> bool {
         !self.is_asking || (self.has_failed && !self.is_older_than(AWAY_AFTER))
     }
 }
 
 impl CellMaps {
-    /// Adds the other cells to the map of this node's own. Returns the number of their commits. `ask` fetches a cell's map.
+    /// Adds the other cells to the map of this node's cell, and returns their commit count. `ask` fetches a cell's map.
     pub(crate) async fn join<F>(
         &self,
         map: &mut ClusterMap,
@@ -98,7 +98,7 @@ impl CellMaps {
         commits
     }
 
-    /// Begins a question to a cell, if one is due.
+    /// Starts to fetch a cell's map, if the cached one is stale and no fetch is in flight.
     fn refresh<F>(&self, cell: CellId, ask: impl Fn(CellId, Deadline) -> F) -> watch::Receiver<Part>
     where
         F: Future<Output = Result<ClusterMap, Failure>> + Send + 'static,
@@ -110,7 +110,7 @@ impl CellMaps {
         };
         if part.send_if_modified(begin) {
             let question = ask(cell, Deadline::after(ANSWER_WAIT));
-            // The task ends by that deadline.
+            // The task ends within `ANSWER_WAIT`.
             tokio::spawn(async move {
                 let answer = question.await;
                 part.send_modify(|part| {
@@ -127,8 +127,8 @@ impl CellMaps {
     }
 }
 
-/// Marks nodes with their cell. A cell that is away keeps its nodes, because clients avoid a node that leaves the map, and
-/// these may still serve other cells' databases.
+/// Marks nodes with their cell. An unreachable cell keeps its nodes, because clients avoid a node that leaves the map, and these may
+/// still serve other cells' databases.
 fn nodes_of(cell: &CellEntry, mut nodes: Vec<ClusterNode>, away: bool) -> Vec<ClusterNode> {
     if away {
         nodes.extend(cell.voters.iter().map(unheard));
@@ -182,8 +182,8 @@ fn each_once(nodes: Vec<ClusterNode>) -> Vec<ClusterNode> {
     by_id.into_values().collect()
 }
 
-/// Puts the nodes of a region first, and lets the other regions take turns after them. So the start of a long map leads a
-/// client to its own region, wherever it asked. Replicas come before voters. A short map of one cell keeps its order.
+/// Sorts the nodes of region `near` first, then the other regions round-robin, so a client that truncates the map still finds its own
+/// region. Replicas come before voters. A short map of one cell keeps its order.
 pub(crate) fn put_neighbours_first(map: &mut ClusterMap, near: &Region) {
     if map.cells.is_empty() && map.nodes.len() <= CLIENT_NODES_MAX {
         return;
@@ -243,7 +243,7 @@ mod tests {
         }
     }
 
-    /// Joins three cells, of which `silent` does not answer. Returns the map and the number of questions.
+    /// Joins three cells, of which `silent` does not answer. Returns the map and the number of fetches.
     async fn join(maps: &CellMaps, silent: u32) -> (ClusterMap, usize) {
         let entry = |id: CellId| CellEntry {
             id,

@@ -1,7 +1,7 @@
 //! Lists the databases whose names match a pattern, for commands that must leave none out.
 //!
-//! D1's list will not do for those. Its pages shift when databases come and go, any node may answer it from an old catalogue, and
-//! it omits what the token may not see.
+//! D1's list is unsuitable. Its pages shift when databases come and go, any node may answer it from an old catalogue, and it omits
+//! what the token may not see.
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request};

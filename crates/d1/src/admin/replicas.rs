@@ -1,4 +1,4 @@
-//! Lists the replicas that have ever connected, and forgets one. Both need the right to administer all databases.
+//! Lists the replicas that have ever connected, or removes one from the list. Both need the right to administer all databases.
 
 use axum::extract::Request;
 use axum::response::Response;
@@ -31,7 +31,7 @@ pub(crate) async fn list(gateway: Shared, request: Request) -> Response {
     gateway.answer(caller, &head, work).await
 }
 
-/// Forgetting a replica that is not on record does nothing, so the request can be repeated.
+/// Removes a replica from the list. Idempotent: an unlisted replica is ignored.
 pub(crate) async fn forget(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let caller = &gateway.caller(Route::Delete, &head);

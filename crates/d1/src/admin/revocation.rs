@@ -12,7 +12,7 @@ use tidemark_router::forwarder::Effect;
 
 use crate::api::Shared;
 
-/// Lists the revoked tokens that this node knows of. It learns of them a moment after the leader.
+/// Lists the revoked tokens from this node's state, which may lag slightly behind the leader's.
 pub(crate) async fn list(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let caller = &gateway.caller(Route::Tokens, &head);

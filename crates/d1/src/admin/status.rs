@@ -16,7 +16,7 @@ use tidemark_protocol::placement::CellId;
 use super::map::put_neighbours_first;
 use crate::api::Shared;
 
-/// Released programs name every field of [`NodeStatus`], so new fields go here.
+/// Released clients spell out every field of [`NodeStatus`], so new fields must go in this wrapper.
 #[derive(Serialize)]
 struct Status {
     #[serde(flatten)]
@@ -57,7 +57,7 @@ pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let query = Query::<MapQuery>::try_from_uri(&head.uri);
     let near = query.map_or_else(|_| gateway.region.clone(), |query| query.0.near);
-    // The leader learns from this where the client asked.
+    // Pass on the client's region, so that the leader sorts the map for it.
     let uri = format!("{CLUSTER_PATH}?near={near}").parse();
     let mut forwarded = head.clone();
     forwarded.uri = uri.expect("the name of a region needs no escaping");
@@ -83,7 +83,7 @@ pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
             };
             let left = options.deadline.remaining();
             let commits = gateway.maps.join(&mut map, &cells, left, ask).await;
-            // Other cells count all their databases.
+            // The other cells' counts cover all their databases, so add them only if the caller may see all.
             if caller.sees_all() {
                 map.commits += commits;
             }

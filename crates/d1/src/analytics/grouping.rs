@@ -1,4 +1,4 @@
-//! Sums the figures of hours and databases over the dimensions that a query does not select, as `GROUP BY` does. `limit` and
+//! Sums the metrics of hours and databases over the dimensions that a query does not select, as `GROUP BY` does. `limit` and
 //! `orderBy` apply to these sums.
 
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use graphql_parser::query::{Selection, SelectionSet};
 use tidemark_gateway::statistics::{Hour, HourFigures};
 use tidemark_protocol::DatabaseId;
 
-/// The dimensions that tell groups apart.
+/// The dimensions to group by.
 #[derive(Default)]
 pub(super) struct Grouping {
     by_hour: bool,
@@ -15,7 +15,7 @@ pub(super) struct Grouping {
     by_database: bool,
 }
 
-/// The figures of a group, with the first of its hours and databases.
+/// The summed metrics of a group, with the first of its hours and databases.
 pub(super) struct Sum {
     pub(super) hour: Hour,
     pub(super) database: DatabaseId,
@@ -24,7 +24,7 @@ pub(super) struct Sum {
 }
 
 impl Grouping {
-    /// Reads the selection of a list.
+    /// Derives the grouping from the dimensions that a list field selects.
     pub(super) fn of(selected: &SelectionSet<'_, String>) -> Self {
         let mut grouping = Self::default();
         let dimensions = selected.items.iter().flat_map(|item| match item {
@@ -37,7 +37,7 @@ impl Grouping {
         for dimension in dimensions {
             match dimension {
                 Selection::Field(field) => grouping.add(&field.name),
-                // It may select any dimension.
+                // A fragment may select any dimension, so group by all.
                 Selection::FragmentSpread(_) | Selection::InlineFragment(_) => {
                     (grouping.by_hour, grouping.by_database) = (true, true);
                 }
@@ -52,7 +52,7 @@ impl Grouping {
         self.by_database |= dimension == "databaseId";
     }
 
-    /// Whether all that a group sums has the same value of this dimension.
+    /// Whether this dimension has a single value within each group.
     pub(super) fn has(&self, dimension: &str) -> bool {
         match dimension {
             "databaseId" => self.by_database,

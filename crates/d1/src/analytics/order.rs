@@ -1,10 +1,10 @@
-//! `orderBy`: sorts groups by any of the figures and dimensions that they show.
+//! `orderBy`: sorts groups by any of their metrics and dimensions.
 
 use std::cmp::Ordering;
 
 use serde_json::Value;
 
-/// Fields to order a list by.
+/// The maximum number of fields in `orderBy`.
 const FIELDS_MAX: usize = 8;
 
 /// The fields to sort by, the most important first.
@@ -12,7 +12,7 @@ const FIELDS_MAX: usize = 8;
 pub(super) struct Order(Vec<Key>);
 
 struct Key {
-    /// Where a group has the value, as a JSON pointer.
+    /// A JSON pointer to the sort value within a group.
     pointer: String,
     is_descending: bool,
 }
@@ -85,7 +85,7 @@ impl Key {
         let pointer = match field.split_once('_') {
             Some((aggregate, figure)) => format!("/{aggregate}/{figure}"),
             None if field == "count" => "/count".to_owned(),
-            // An hour is the shortest time that is counted.
+            // Statistics are kept per hour, so every `datetime` dimension sorts by the hour.
             None if field.starts_with("datetime") => "/dimensions/datetimeHour".to_owned(),
             None => format!("/dimensions/{field}"),
         };
@@ -96,7 +96,7 @@ impl Key {
         })
     }
 
-    /// A missing figure is the smallest.
+    /// A missing value compares as the smallest.
     fn compare(&self, one: &Value, other: &Value) -> Ordering {
         let number = |value: &Value| value.as_f64().unwrap_or(f64::NEG_INFINITY);
         let order = number(one).total_cmp(&number(other));

@@ -1,4 +1,4 @@
-//! Creates, describes, configures and deletes databases, in the words of Turso's Platform API.
+//! Creates, describes, configures and deletes databases, for Turso's Platform API.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,7 @@ impl Call<'_> {
     }
 
     async fn created(&self, path: &str, body: &Value) -> Result<Value, Failure> {
-        // A request that cannot be answered must create nothing.
+        // The response needs the client's host, so validate it before creating anything.
         LinkBase::back(&self.head.headers)?;
         let created = self.ask(Method::POST, path, body).await?;
         Ok(json!({ "database": self.described(&created)?, "username": GROUP }))
@@ -173,7 +173,7 @@ impl Call<'_> {
         };
         let now = timestamp(now_ms);
         let from = day("from", 0)?.unwrap_or_else(|| format!("{}-01", &now[..7]));
-        // A period that ends at midnight has nothing of the next day.
+        // Subtract 1 ms, so that a period that ends at midnight excludes the next day.
         let to = day("to", 1)?.unwrap_or_else(|| now[..10].to_owned());
         let query = json!({ "sql": USAGE, "params": [database.uuid, from, to] });
         let route = format!("{}/query", path(USAGE_DATABASE)?);
@@ -211,7 +211,7 @@ impl Call<'_> {
         if let Some(limit) = limit {
             edit["size_limit"] = json!(size_limit(&limit)?);
         }
-        // A request that names one of the two leaves the other as it is, as far as that is possible.
+        // If only one of `block_reads` and `block_writes` is given, keep the other unchanged where possible.
         let (access, unless) = match (blocks_reads, blocks_writes) {
             (None, None) => (None, None),
             (Some(true), None | Some(true)) => (Some(DatabaseAccess::None), None),
@@ -250,7 +250,8 @@ impl Call<'_> {
         self.ask(Method::GET, &path(name)?, &Value::Null).await
     }
 
-    /// libSQL's clients put `libsql://` or `https://` before this. With a path it needs no certificate for each name.
+    /// Returns a database's `Hostname`, which clients prefix with `libsql://` or `https://`. The name goes in the path, so that no
+    /// certificate per database is needed.
     fn hostname(&self, name: &str) -> Result<String, Failure> {
         Ok(format!(
             "{}/db/{name}/",
@@ -326,11 +327,11 @@ fn configuration(database: &Database) -> Value {
     })
 }
 
-/// Refuses each property that asks for something. Clients also send those that they do not use.
+/// Refuses unsupported properties that are set. Clients also send unused ones, as null, false or empty.
 pub(super) fn refuse_others(properties: &Map<String, Value>) -> Result<(), Failure> {
     let is_unused =
         |value: &Value| value.is_null() || *value == json!(false) || *value == json!("");
-    // Turso's command line names the server's image by default.
+    // Turso's CLI sends `image: "latest"` by default.
     let asked = properties
         .iter()
         .find(|(name, value)| !(is_unused(value) || (*name == "image" && *value == "latest")));
@@ -346,7 +347,7 @@ pub(super) fn refuse_others(properties: &Map<String, Value>) -> Result<(), Failu
     Err(unsupported(&format!("the property '{name}'"), advice))
 }
 
-/// Reads a number of bytes, which may be a text with a unit. Nothing, an empty text and zero mean no limit of its own.
+/// Parses a size in bytes, with an optional unit. Null, an empty string and zero mean no per-database limit.
 fn size_limit(given: &Value) -> Result<Option<u64>, Failure> {
     let text = match given.as_str() {
         Some(text) => text.trim().to_ascii_lowercase(),

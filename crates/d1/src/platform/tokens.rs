@@ -1,7 +1,7 @@
-//! Mints tokens, with the key of `--token-signing-key`. A node without that key asks the home's leader.
+//! Mints tokens, with the key of `--token-signing-key`. A node without that key forwards to the home cell's leader.
 //!
-//! Minting needs the right `administer`, and a minted token never has that. So a token cannot outlive its revocation by minting another.
-//! It also has no more rights, and no longer a life, than the token that asked for it.
+//! Minting needs the right `administer`, and a minted token never has that. So a token cannot outlive its revocation by minting
+//! another. A minted token never has more rights or a later expiry than the token that requested it.
 
 use axum::response::Response;
 use serde::Deserialize;
@@ -50,7 +50,7 @@ impl Call<'_> {
 
     async fn sign(&self, key: &SigningKey, database: Option<&str>) -> Result<Response, Failure> {
         let asked: Asked = self.read()?;
-        // Whatever is ignored here would give a token more than was asked for.
+        // Refuse unknown options: ignoring a restriction would give the token more rights than requested.
         refuse_others(&asked.others)?;
         let mut parameters =
             form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
@@ -115,7 +115,7 @@ impl Call<'_> {
             iat: Some(now),
             nbf: None,
             exp: expires.into_iter().chain(self.expiry()).min(),
-            // A name may pass to another database.
+            // Grant by UUID, since the name may be reused for another database.
             tidemark: Some(
                 [(
                     right,
@@ -133,7 +133,7 @@ impl Call<'_> {
         Ok(success(&json!({ "jwt": token })))
     }
 
-    /// Returns the seconds that a new token is asked to last.
+    /// Returns the requested lifetime of the new token, in seconds.
     fn lifetime(&self) -> Result<Option<u64>, Failure> {
         let Some(text) = self.parameter("expiration").filter(|it| it != "never") else {
             return Ok(None);

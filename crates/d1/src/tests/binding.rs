@@ -98,7 +98,7 @@ async fn session_gets_its_bookmark_back() {
         ("first-unconstrained", ReadContract::FirstUnconstrained),
         ("first-primary", ReadContract::FirstPrimary),
         (own.as_str(), ReadContract::Bookmark(bookmark())),
-        // Cloudflare's own suite begins a session like that, and goes on so.
+        // Cloudflare's own test suite sends such placeholder tokens in a session.
         ("token-doesnot-matter-for-now", ReadContract::FirstPrimary),
         ("------", ReadContract::FirstPrimary),
         ("", ReadContract::FirstPrimary),
@@ -186,7 +186,7 @@ async fn request_that_only_the_primary_can_do_is_passed_on_with_its_session() {
     assert_eq!(executed.read, ReadContract::FirstUnconstrained);
     assert_eq!(executed.shape.rows, RowShape::Arrays);
 
-    // Nobody there to pass it on to: nothing happened, in words that programs know to repeat.
+    // The leader is unreachable: the request had no effect, and the error text is one that clients retry on.
     let alone = Server::start(Double::following("http://127.0.0.1:9")).await;
     alone.node.script([Reply::Forward]);
     let got = alone.post("/d1/shop/query", SELECT).await;

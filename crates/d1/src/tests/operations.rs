@@ -1,4 +1,4 @@
-//! What operators' machines look at.
+//! The monitoring endpoints: status, verification, readiness and metrics.
 
 use reqwest::Method;
 use serde_json::json;

@@ -120,7 +120,7 @@ async fn answer_has_the_nodes_bytes_and_the_bookmark() {
     assert_eq!(got.header("tidemark-repeated"), Some("true"));
 }
 
-/// An answer in a shape that nobody expects here would be none.
+/// A stored answer is useless to a retry that expects another row format.
 #[tokio::test]
 async fn request_id_of_a_request_for_another_shape_is_refused() {
     let server = Server::leading().await;
@@ -140,7 +140,7 @@ async fn request_id_of_a_request_for_another_shape_is_refused() {
             } else {
                 let why = got.failure(400, 7400, "bad_request");
                 assert!(why.contains("tidemark-request-id"), "{why}");
-                // It must not read as if nothing had been done.
+                // The error must say that the original request took effect.
                 assert!(why.contains("took effect"), "{why}");
                 assert_eq!(got.header("tidemark-repeated"), Some("true"));
                 let state = bookmark().to_string();
@@ -369,7 +369,7 @@ async fn deadline_of_zero_passes_before_anything_runs() {
     assert!(server.node.executed().is_empty());
 }
 
-/// The two paths of queries go past the router, unless something in them is encoded.
+/// `query` and `raw` bypass the HTTP router, unless their path is percent-encoded.
 #[tokio::test]
 async fn path_with_encoded_names_leads_where_the_plain_one_does() {
     let server = Server::leading().await;

@@ -1,5 +1,4 @@
-//! What D1's tools ask for besides queries: who they are, what they may change, the present bookmark,
-//! figures.
+//! The other endpoints that D1's tools use: account, database settings, the current bookmark and analytics.
 
 use serde_json::{Value, json};
 use tidemark_protocol::ReadContract;
@@ -112,7 +111,7 @@ async fn present_has_a_bookmark() {
     assert_eq!(got.result()["bookmark"], json!(bookmark().to_string()));
 }
 
-/// As wrangler and the SDKs ask, at the leader and at a node that passes it on.
+/// Sends the requests of wrangler and the SDKs, to the leader and through a forwarding node.
 #[tokio::test]
 async fn past_has_a_bookmark_and_can_be_restored() {
     let server = Server::leading().await;
@@ -146,7 +145,7 @@ async fn past_has_a_bookmark_and_can_be_restored() {
     got.failure(400, 7900, "bad_bookmark");
 }
 
-/// At the leader and at a node that passes it on: the present, a bookmark, a time.
+/// Branches from the current state, a bookmark and a time, at the leader and through a forwarding node.
 #[tokio::test]
 async fn branch_begins_with_the_state_that_is_named() {
     let server = Server::leading().await;
@@ -215,7 +214,7 @@ async fn account_user_and_token_are_served_to_every_admitted_client() {
     }
 }
 
-/// What a field of the account is answered with.
+/// Queries one GraphQL analytics field of the account.
 async fn figures(server: &Server, field: &str, filter: Value) -> Value {
     let query = format!(
         "query q($filter: F) {{ viewer {{ accounts(filter: {{accountTag: \"a\"}}) {{ {field} {{ count }} }} }} }}"

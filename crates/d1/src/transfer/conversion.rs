@@ -21,7 +21,7 @@ use tidemark_router::outcome::await_outcome;
 use super::encoding::unreadable;
 use crate::api::D1Gateway;
 
-/// Largest text that is converted. The converter holds it in memory, beside the node.
+/// The largest text file that is converted. The converter holds it in memory, on the node's machine.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 
 /// Converts the file to SQL for this database.
@@ -34,9 +34,9 @@ pub(super) async fn to_sql(
     within: Duration,
 ) -> Result<(Arc<SpoolFile>, Converted), Failure> {
     let bytes = file.bytes();
-    // SQLite is C, and the converter can read the node's files: a crafted database might reach all others.
+    // Only administrators may upload SQLite files: a crafted one could exploit SQLite and read all the node's files.
     let administers = caller.check_everywhere(Right::Administer);
-    // Only the converter sees what is inside a compressed file.
+    // The converter must enforce these limits too, since only it sees inside a compressed file.
     let allowed = Allowed {
         sqlite: administers.is_ok(),
         text_bytes_max: TEXT_BYTES_MAX,
@@ -55,7 +55,7 @@ pub(super) async fn to_sql(
     }
     let table = table_for(Path::new(&source.name), source.table.as_deref());
     let columns = match columns(caller, database, table).await {
-        // A view that cannot run has the file's name. That matters only for rows, whose import then fails on the name.
+        // A broken view has the target table's name. That only affects an import of rows, which fails on the name later.
         Err(failure) if failure.kind == FailureKind::Sql => Vec::new(),
         columns => columns?,
     };

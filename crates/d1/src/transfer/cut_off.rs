@@ -1,4 +1,4 @@
-//! Looks for signs that an uploaded file of SQL, in UTF-8, was cut off.
+//! Detects whether an uploaded SQL file, in UTF-8, is truncated.
 
 use std::io::{self, BufReader};
 
@@ -13,7 +13,7 @@ use super::encoding::unreadable;
 /// Bytes that are read at a time.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Fails if the file, of this length, is a part of one of our exports. Returns a warning if it may be a part of another file.
+/// Fails if the file, of length `bytes`, is a truncated Tidemark export. Returns a warning if another file looks truncated.
 pub(super) fn check(file: &DiskFile, bytes: u64) -> Result<Option<&'static str>, Failure> {
     let unreadable = |error| unreadable(&error);
     if lacks_commit(file, bytes).map_err(unreadable)? {
@@ -30,19 +30,19 @@ pub(super) fn check(file: &DiskFile, bytes: u64) -> Result<Option<&'static str>,
     if from == 0 {
         return Ok(cut_off_warning(&tail));
     }
-    // Only the whole text tells where its statements begin. For a warning, a semicolon at the end of a line will do.
+    // Exact statement boundaries need the whole text. For a warning, a semicolon at the end of a line is enough.
     let mut ends = tail.match_indices(';').map(|(at, _)| &tail[at + 1..]);
     let last = ends.rfind(|rest| rest.trim().is_empty() || rest.starts_with(['\r', '\n', ' ']));
     Ok(cut_off_warning(last.unwrap_or(&tail)))
 }
 
-/// Whether the file begins as an answer to `GET dump` does, and lacks the line that ends a whole one.
+/// Whether the file starts like the output of `GET dump`, but lacks the final COMMIT line.
 fn lacks_commit(file: &DiskFile, bytes: u64) -> io::Result<bool> {
     let head = [TRANSACTION_BEGIN, FIRST_LINE].concat();
     if read(file, bytes, 0, head.len())? != head.as_bytes() {
         return Ok(false);
     }
-    // Search from the end, where that line is unless statements were added. Pieces overlap by its length.
+    // Search backwards, as the COMMIT line is last unless statements were added. Reads overlap by its length.
     let end = format!("\n{}", TRANSACTION_END.trim_end());
     for number in (0..bytes.div_ceil(BUFFER_BYTES as u64)).rev() {
         let from = number * BUFFER_BYTES as u64;
@@ -57,7 +57,7 @@ fn lacks_commit(file: &DiskFile, bytes: u64) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Reads `length` bytes, or up to the end of a file that has `bytes`.
+/// Reads up to `length` bytes at offset `from`. `bytes` is the file's size.
 fn read(file: &DiskFile, bytes: u64, from: u64, length: usize) -> io::Result<Vec<u8>> {
     let length = usize::try_from(bytes - from).map_or(length, |left| left.min(length));
     let mut piece = vec![0; length];

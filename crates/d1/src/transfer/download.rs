@@ -63,7 +63,7 @@ async fn sent(download: Download<Arc<SpoolFile>>) -> Result<Response, Failure> {
         false => format!("%{byte:02X}"),
     };
     let title: String = download.title.bytes().map(encoded).collect();
-    // Browsers take the second name, and curl the first.
+    // Browsers use `filename*`, and curl uses `filename`.
     let disposition = format!("attachment; filename=\"{name}\"; filename*=UTF-8''{title}");
     let disposition = HeaderValue::try_from(disposition).expect("both names are printable ASCII");
     headers.insert(CONTENT_DISPOSITION, disposition);

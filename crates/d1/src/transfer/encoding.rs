@@ -15,8 +15,8 @@ const UNIT_BYTES: u64 = 2;
 /// Bytes that are read at a time.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Returns the file in UTF-8, perhaps with a byte-order mark: either the file itself, or a converted one. The node
-/// finds out whether it is text at all when it runs it.
+/// Returns the file in UTF-8, perhaps with a byte-order mark: either the file itself, or a converted one. Whether it is valid text is
+/// only checked when it runs.
 pub(super) fn in_utf_8(
     file: Arc<SpoolFile>,
     spool: &Arc<Spool>,
@@ -30,7 +30,7 @@ pub(super) fn in_utf_8(
         Content::Sqlite => Some(
             "a SQLite database, not SQL: import it with `tidemark import FILE`, or write it as SQL with `sqlite3 FILE .dump`",
         ),
-        // A node with a converter has unpacked these by now.
+        // Only reached on a node without a converter, which would have decompressed the file.
         Content::Gzip => Some("compressed with gzip: unpack it first"),
         Content::Zstd => Some("compressed with zstd: unpack it first"),
         Content::Other(what) => Some(what),
@@ -106,7 +106,7 @@ mod tests {
 
     use super::*;
 
-    /// The decoder holds units back between two reads, which must not shift the unit that an error names.
+    /// The decoder buffers code units between reads. An error must still report the right code unit.
     #[test]
     fn surrogates_are_decoded_or_named_wherever_a_read_ends() {
         let (high, low, a) = (0xd83d, 0xde00, u16::from(b'a'));

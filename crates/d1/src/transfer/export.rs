@@ -41,18 +41,18 @@ use crate::transfer_state::jobs::{Busy, JobId, JobStatus};
 use crate::transfer_state::links::Download;
 use crate::transfer_state::{ExportFile, JobsOf, Secret};
 
-/// An export is cancelled after this long without a poll. The figure is D1's.
+/// An export is cancelled after this long without a poll, as in D1.
 const UNPOLLED_MAX: Duration = Duration::from_secs(15);
 /// The number of tables that a request may name, each in up to [`TABLE_BYTES_MAX`].
 const TABLES_MAX: usize = 1000;
 const TABLE_BYTES_MAX: usize = 1024;
-/// Longest request: all those names with every byte escaped. A list of short names takes twenty times its bytes in memory.
+/// The largest request body: enough for the table names with every byte escaped. Parsed, a list of short names takes twenty times its size.
 const BODY_BYTES_MAX: usize = 8 * TABLES_MAX * TABLE_BYTES_MAX;
-/// The job gets a message each time that the file has grown by this much.
+/// The job reports progress each time the file has grown by this much.
 const PART_BYTES: u64 = 8 << 20;
 const TITLE_CHARS_MAX: usize = 100;
 
-/// D1's words for a second export.
+/// D1's error message when an export is already running.
 const BUSY: &str = "Currently processing a long-running export. Cannot start a new export until that completes or times out.";
 const UNPOLLED: &str = "Cancelled due to no poll() received in 15000ms.";
 const EXPORTS: JobsOf<(), ExportFile> = |state| &mut state.exports;
@@ -73,7 +73,7 @@ struct Body {
     escape_formulas: Option<bool>,
 }
 
-/// D1's option for the kind of SQL text is ignored: both kinds of reader accept ours.
+/// `dump_options`. D1's option for the SQL flavour is ignored, since readers of both flavours accept our output.
 #[derive(Deserialize)]
 struct Options {
     no_schema: Option<bool>,
@@ -84,7 +84,7 @@ struct Options {
 /// What an export reads.
 struct Content {
     options: DumpOptions,
-    /// `None` means the present.
+    /// The past state to export, or `None` for the current one.
     past: Option<Moment>,
 }
 
@@ -159,12 +159,12 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
         let mut past = None;
         if let Freshness::At(moment) = call.options.freshness {
             caller.check_freshness(call.options.freshness)?;
-            // The job rebuilds that state. The request only has to reach the leader.
+            // The export job rebuilds the past state. The request itself only has to reach the leader.
             (past, call.options.freshness) = (Some(moment), Freshness::Linearizable);
         }
         let (link, cell) = (LinkBase::back(&head.headers)?, gateway.directory.own());
         let show = |status: Option<JobStatus<ExportFile>>| {
-            // Any reader of the database may poll any of its exports.
+            // Any reader of the database may poll any of its exports, so check history access again before returning the link.
             if let Some(JobStatus {
                 end: Some(Ok(file)),
                 ..
@@ -293,7 +293,7 @@ async fn run(
             };
             transfers.state.lock().links.offer(secret, download);
             transfers.expire_later(expires);
-            // A refusal would concern only further files.
+            // Ignore a failure to free spool space: it only affects later files.
             let _ = transfers.make_room();
             Ok(ExportFile {
                 name,
@@ -310,7 +310,7 @@ async fn run(
     transfers.notify_end();
 }
 
-/// Names a file after its database as the request calls it, and after its table if it has only one.
+/// Builds a file name from the database name in the request, plus the table name if only one table is exported.
 fn title(mut stem: String, output: &OutputFile) -> String {
     if let [table] = &output.tables[..] {
         stem.extend(["-", table]);
@@ -326,7 +326,7 @@ fn title(mut stem: String, output: &OutputFile) -> String {
     format!("{stem}.{}", output.format.ending())
 }
 
-/// The file while a SQL thread writes it.
+/// The export file, while a SQL thread writes it.
 #[derive(Default)]
 struct Sink {
     /// It is `None` after an error, or once the file was taken.
@@ -387,7 +387,7 @@ async fn write(
         })
     };
     let (export, limit) = match content.past {
-        // The leader ends the export of a past state if it stands still.
+        // The export of a past state gets a longer deadline, since the leader aborts it if it stalls.
         Some(at) => (
             Operation::ExportPast(database, at, content.options, output),
             LONG_WORK_MAX,

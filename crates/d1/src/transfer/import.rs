@@ -8,7 +8,7 @@
 //! A repeated `ingest` joins the running job of its file or gets its result, unless the file was uploaded again. An
 //! `init` joins a running job, or gets a success that no client has fetched yet. Otherwise it begins anew.
 //!
-//! D1 cancels an import that no client polls. Here it continues, and its result is forgotten after a while.
+//! D1 cancels an import that no client polls. Here it continues, and its result is dropped after a while.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,18 +44,18 @@ use crate::transfer_state::jobs::{JobId, Stage};
 use crate::transfer_state::links::{Upload, UploadLink};
 use crate::transfer_state::{Etag, Imported, JobsOf, Secret};
 
-/// Characters of a file's name in a message.
+/// File names in messages are truncated to this many characters.
 const NAME_SHOWN_MAX: usize = 100;
-/// D1's words for a second import.
+/// D1's error message when an import is already running.
 const BUSY: &str = "Currently processing a long-running import.";
-/// Follows D1's words for a missing file.
+/// Advice that is appended to D1's error message for a missing file.
 const UPLOAD_LOST: &str = ". A move of the database or a change of its leader loses an upload. Upload the file again, \
                            unless an earlier try has imported it";
-/// A node remembers for at least this long that a request id took effect.
+/// The minimum time for which a node deduplicates a committed request id.
 const REMEMBERED_MIN: Duration = Duration::from_secs(14 * 60);
-/// The node repeats this answer if the first one was too large to keep.
+/// The placeholder result that a retry gets if the original result was too large to store.
 const FORGOTTEN: &[u8] = b"[]";
-/// The `meta` that is reported in that case.
+/// The `meta` that is reported when the original result was not stored.
 const META_FORGOTTEN: &str = r#"{"duration":0,"changes":0,"last_row_id":0,"changed_db":true,"size_after":0,"rows_read":0,"rows_written":0}"#;
 const IMPORTS: JobsOf<Etag, Imported> = |state| &mut state.imports;
 
@@ -66,7 +66,7 @@ pub(super) enum Action {
     Poll { at: String },
 }
 
-/// The fields are read as text, so that we word the refusals.
+/// The fields are kept as text, so that invalid ones get our own error messages.
 #[derive(Deserialize)]
 struct Body {
     action: Option<String>,
@@ -77,7 +77,7 @@ struct Body {
 }
 
 impl Action {
-    /// Also returns what the client says of a file that is to be converted.
+    /// Parses the action, and the client's description of the file if it needs converting.
     pub(super) fn parse(body: &[u8]) -> Result<(Self, Option<SourceFile>), Failure> {
         let body: Body = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
         let required = |name| invalid_property(name, "Required");
@@ -232,7 +232,7 @@ fn begin(
     let is_here = state.links.upload(database, etag, now).is_some();
     match state.imports.about(database, &etag, now) {
         Some((job, Stage::Running)) => return Ok(Begun::Job(job)),
-        // If the file is here, it arrived after that job ended, or is to be retried.
+        // Reuse a finished job only if there is no upload. An upload is either newer than the job or kept for a retry.
         Some((job, stage)) if !is_here && (phase == Phase::Ingest || stage == Stage::Done) => {
             return Ok(Begun::Job(job));
         }
@@ -273,7 +273,7 @@ async fn run(
     job: JobId,
 ) {
     let (file, request) = (upload.file, upload.request);
-    // However long a retry waits for the writer, the node must still remember the first try when it runs.
+    // A retry must run while the first attempt's request id is still stored, however long it waits for the writer.
     let until = upload.begun.map_or(RUN_MAX, |begun| {
         (begun + REMEMBERED_MIN).saturating_duration_since(Instant::now())
     });
@@ -311,7 +311,7 @@ async fn run(
     };
     match &outcome {
         Ok(Imported { num_queries, .. }) => info!(%database, %request, num_queries, "import ended"),
-        // SQLite's refusal quotes the statement, with values that must not outlive an erasure.
+        // Do not log SQLite's message: it quotes the statement's values, which would survive an erasure in the log.
         Err(failure) if failure.kind == tidemark_protocol::FailureKind::Sql => {
             warn!(%database, %request, kind = failure.kind.name(), "import failed")
         }
@@ -320,7 +320,7 @@ async fn run(
         }
     }
     let mut state = gateway.transfers.state.lock();
-    // Keep the file after a retryable failure: the retry needs no upload, and counts once.
+    // Keep the file after a retryable failure: the retry needs no upload, and takes effect only once.
     if !outcome
         .as_ref()
         .is_err_and(|failure| failure.kind.retryable())
@@ -364,7 +364,7 @@ async fn convert_and_execute(
         state.imports.add_message(job, note);
     }
     let left = deadline.saturating_sub(begun.elapsed());
-    // The notes have the warnings already.
+    // Discard warnings: the converter's notes already include them.
     let imported = execute(gateway, caller, database, sql, request, left, |_| ()).await;
     imported.map_err(|failure| located(&converted, failure))
 }
@@ -417,7 +417,6 @@ fn imported(answer: &Answer) -> Result<Imported, Failure> {
     }
     let read: Result<[Element; 1], _> = serde_json::from_slice(&answer.results);
     let [Element { num_queries, meta }] = read.map_err(|error| {
-        // The import has taken effect all the same.
         let text = format!("the import took effect, but its answer cannot be read: {error}");
         Failure::internal(text)
     })?;

@@ -31,7 +31,7 @@ pub(crate) struct LinkBase {
 }
 
 impl LinkBase {
-    /// Reads them from the client's headers.
+    /// Reads the scheme, host and prefix that the client used from the request's headers.
     pub(crate) fn back(headers: &HeaderMap) -> Result<Self, Failure> {
         let name = if headers.contains_key(&FORWARDED_HOST) {
             FORWARDED_HOST
@@ -70,7 +70,7 @@ impl LinkBase {
         };
         let (scheme, host, prefix) = (self.scheme, &self.host, &self.prefix);
         let url = format!("{scheme}://{host}{prefix}/tidemark/v1/{folder}/{secret}");
-        // A link names no database, so it names the cell whose leader knows it.
+        // A link has no database name to route by, so it includes the cell that issued it.
         match cell {
             CellId::HOME => url,
             cell => format!("{url}-{cell}"),

@@ -58,7 +58,7 @@ const RUN_MAX: Duration = Duration::from_secs(600);
 /// The error of a job whose task ended without a result.
 const BROKEN: &str = "the node failed during the work; whether it took effect is unknown";
 
-/// Runs `work` as a detached task . Any failure in it, even a panic of the node, ends the job.
+/// Runs `work` as a detached task. Any failure in it, even a panic of the node, ends the job.
 fn spawn_job<K: PartialEq + 'static, R: Clone + 'static>(
     transfers: &Arc<Transfers>,
     jobs: JobsOf<K, R>,

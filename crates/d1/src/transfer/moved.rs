@@ -1,7 +1,7 @@
 //! Polls the job of an import or an export in a cluster of several cells.
 //!
-//! A job stays at the node that began it. A move waits for a running import, so the poll for its result often comes just
-//! after the database has left. If the new owner does not know a job, it asks the leaders of the other cells.
+//! A job stays at the node that began it. A move waits for a running import, so the poll for its result often comes just after the
+//! database has moved. If the new cell does not have the job, it queries the leaders of the other cells.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::transfer_state::jobs::JobStatus;
 
 /// Marks a poll that only the jobs of the receiving cell may answer.
 const OWN_JOBS: HeaderName = HeaderName::from_static("tidemark-own-jobs");
-/// How long the other cells have to answer. It includes the time for which a poll is held.
+/// The timeout for polling the other cells, including their long-poll wait.
 const ASK_MAX: Duration = Duration::from_secs(4);
 
 /// Answers a poll for the job that began at bookmark `at`.

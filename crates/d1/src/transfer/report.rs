@@ -24,7 +24,7 @@ struct Report<R> {
     status: Status,
     at_bookmark: String,
     messages: Vec<String>,
-    /// The documentation has `error`, wrangler reads `errors` of an import.
+    /// D1 documents `error`, but wrangler reads `errors` for an import, so both are sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -44,7 +44,7 @@ enum Status {
 /// Reports the status of a job, or that there is no such job.
 pub(super) fn status<R: Serialize>(kind: Kind, job: Option<JobStatus<R>>) -> Response {
     let Some(JobStatus { at, messages, end }) = job else {
-        // These are D1's words for a poll that comes too late.
+        // D1's error messages for a poll whose job no longer exists.
         return match kind {
             Kind::Import => refusal(kind, "Not currently importing anything."),
             Kind::Export => refusal(kind, "Not currently exporting anything."),

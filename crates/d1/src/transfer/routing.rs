@@ -18,8 +18,7 @@ pub(super) async fn route_to_leader(
     route_by(ReadContract::Primary, call, effect).await
 }
 
-/// Like [`route_to_leader`], but keeps the export here for a client that takes any state: `first-unconstrained`, and
-/// stale on a miss.
+/// Like [`route_to_leader`], but exports locally if the client accepts any state (`first-unconstrained` with `OnMiss::Stale`).
 pub(super) async fn route_export(
     call: &DatabaseCall<'_>,
     effect: Effect,

@@ -1,4 +1,4 @@
-//! The bookkeeping of imports and exports, at times of the tests' own choice.
+//! The bookkeeping of imports and exports, with a manual clock.
 #![allow(clippy::unwrap_used)]
 
 use std::panic::AssertUnwindSafe;

@@ -34,15 +34,15 @@ use crate::api::{D1Gateway, Shared};
 use crate::transfer_state::links::{Upload, UploadLink};
 use crate::transfer_state::{Etag, Secret, Transfers};
 
-/// The longest pause that a sender may make.
+/// The idle timeout of an upload.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// How long the rest of a refused file is read and discarded.
 const DISCARD_WAIT: Duration = Duration::from_secs(10);
-/// The shorter wait for a request that is refused before any of it was read, since anybody can send one.
+/// How long the body is drained if the request is refused up front. It is short, since this needs no valid link.
 const REFUSED_WAIT: Duration = Duration::from_secs(2);
 /// Bytes that are written and hashed at a time.
 const BATCH_BYTES: usize = 1 << 20;
-/// The number of pieces in one batch, however small they are.
+/// The maximum number of body chunks in one batch, however small they are.
 const BATCH_PIECES_MAX: usize = 1024;
 
 pub(crate) async fn upload(gateway: Shared, secret: NamePath, request: Request) -> Response {
@@ -55,7 +55,7 @@ pub(crate) async fn upload(gateway: Shared, secret: NamePath, request: Request) 
                 gateway.forwarder.forward_stream(route, &head, body).await
             }
             refused => {
-                // A client that waits for `100 Continue` has not begun to send.
+                // Drain the body, unless the client is waiting for `100 Continue` and has not sent it.
                 if !head.headers.contains_key(EXPECT) {
                     let _ = timeout(REFUSED_WAIT, discard(body.into_data_stream())).await;
                 }
@@ -100,7 +100,7 @@ pub(super) fn nowhere(node: &dyn Health) -> Result<Response, Failure> {
     leads(node).map(|()| unknown_link())
 }
 
-/// Only the leader can tell that a link is invalid.
+/// Fails unless this node is the leader, since only the leader can decide that a link is invalid.
 fn leads(node: &dyn Health) -> Result<(), Failure> {
     node.ready()?;
     if node.upstream().is_some() {
@@ -110,7 +110,7 @@ fn leads(node: &dyn Health) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Parses the end of a link: its secret, and the cell that made it unless that is the home.
+/// Parses the last segment of a link: its secret, and the issuing cell (omitted for the home cell).
 pub(super) fn parsed<'g>(
     gateway: &'g D1Gateway,
     caller: &'g Caller<'g>,
@@ -153,7 +153,7 @@ async fn take(
     };
     if transfers.state.lock().links.put(slot, upload) {
         transfers.expire_later(slot.expires);
-        // A refusal would concern only further files.
+        // Ignore a failure to free spool space: it only affects later files.
         let _ = transfers.make_room();
     }
     let mut response = envelope::success(&(), None);
@@ -202,7 +202,7 @@ async fn received(
     });
     let late = |failure: &Failure| failure.kind == FailureKind::Deadline;
     if read.as_ref().is_err_and(|failure| !late(failure)) {
-        // A client that does not read while it sends would otherwise miss the refusal.
+        // Drain the body, or a client that does not read while it sends would miss the error.
         let _ = timeout(DISCARD_WAIT, discard(body)).await;
     }
     read

@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// Files of a conversion that may be large at the same time: a database, a sort, and rows.
+/// How many large files a conversion may have at once: a database, a sort file, and the rows.
 const FILES_MAX: u64 = 3;
 
 /// The lock that lets one conversion run at a time.
@@ -60,7 +60,7 @@ async fn run(
     command.arg("convert").env_clear().env("TMPDIR", ".");
     command.current_dir(&folder).stdin(Stdio::null());
     let output = command.kill_on_drop(true).output().await;
-    // This also removes the folder, which blocks.
+    // Use a blocking thread, since dropping `folder` also deletes it.
     let finished = spawn_blocking(move || {
         let converted = outcome(&output.map_err(io_at("convert"))?, file_bytes_max)?;
         Ok((spool.adopt(&folder.path().join(OUTPUT))?, converted))
@@ -68,7 +68,7 @@ async fn run(
     finished.await.expect("moving a file does not panic")
 }
 
-/// Makes a folder with the job and its input. Returns it with the bound on each file.
+/// Creates a folder with the job and its input. Returns the folder and the size limit for each file.
 fn prepare(
     spool: &Spool,
     file: &SpoolFile,

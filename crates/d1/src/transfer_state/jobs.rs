@@ -1,8 +1,8 @@
 //! Tracks the jobs of imports or exports: their messages and their results. A database runs at most one job at a time.
 //!
-//! A client names its job by the bookmark that it was given, which is unique among the known jobs. An answer may be
-//! lost, so a client can fetch a result again for [`REPEATED`] after the first time. A result that no client fetches is
-//! forgotten after [`KEPT`]. The caller supplies the time.
+//! A client names its job by the bookmark that it was given, which is unique among the known jobs. An answer may be lost, so a client
+//! can fetch a result again for [`REPEATED`] after the first time. A result that no client fetches is dropped after [`KEPT`]. The
+//! caller supplies the time.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidemark_protocol::{Bookmark, DatabaseId};
 use tokio::time::Instant;
 
-/// How long a result is kept that no client fetches.
+/// How long an unfetched result is kept.
 pub(crate) const KEPT: Duration = Duration::from_secs(600);
 /// How long a result can be fetched again: as long as a client may wait for an answer that was lost.
 pub(crate) const REPEATED: Duration = Duration::from_secs(30);
@@ -58,9 +58,9 @@ struct End<R> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
     Running,
-    /// It succeeded, and no client has fetched the result.
+    /// The job succeeded, and no client has fetched the result.
     Done,
-    /// It failed, or a client has fetched the result.
+    /// The job failed, or a client has fetched the result.
     Over,
 }
 
@@ -124,7 +124,7 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
             jobs.remove(0);
         }
         let mut at = at.to_string();
-        // A client that polls the other job must not get this one.
+        // Clients poll by bookmark, so add a suffix if another job began at the same one.
         if jobs.iter().any(|job| job.at == at) {
             at = format!("{at}-{number:x}");
         }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{Etag, RETRIED_MAX, Secret};
 
-/// The number of upload links. Beyond it, the oldest become invalid.
+/// The maximum number of upload links. Beyond it, the oldest become invalid.
 const SLOTS_MAX: usize = 1024;
 
 /// The valid links and their files.
@@ -22,7 +22,7 @@ pub(crate) struct Links<F> {
     downloads: HashMap<Secret, (Download<F>, Option<Instant>)>,
 }
 
-/// Says which file may be uploaded at a link.
+/// The file that may be uploaded at a link, and the link's expiry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct UploadLink {
     pub(crate) database: DatabaseId,
@@ -34,7 +34,7 @@ pub(crate) struct UploadLink {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Upload<F> {
     pub(crate) file: F,
-    /// The request id of its import, so that it counts once.
+    /// The request id of the file's import, so that a retry takes effect only once.
     pub(crate) request: RequestId,
     /// When its import was first tried.
     pub(crate) begun: Option<Instant>,
@@ -98,8 +98,8 @@ impl<F: Clone> Links<F> {
         self.uploads.get(&(database, etag)).cloned()
     }
 
-    /// Marks that a file's import begins. The first try takes the request id `named`, if there is one. From then on the
-    /// file is kept for at most [`RETRIED_MAX`]: later the node may forget the id, and the import would count twice.
+    /// Marks the start of a file's import. The first attempt uses the request id `named`, if any. The file then expires within
+    /// [`RETRIED_MAX`]: later the node may have dropped the id, and a retry would import twice.
     pub(crate) fn begin(
         &mut self,
         database: DatabaseId,
@@ -117,7 +117,7 @@ impl<F: Clone> Links<F> {
         Some(upload.clone())
     }
 
-    /// Forgets a file, if it is still the one of this import.
+    /// Removes an upload, if it still belongs to the import with this request id.
     pub(crate) fn remove(&mut self, database: DatabaseId, etag: Etag, request: RequestId) {
         let key = (database, etag);
         if self
@@ -140,7 +140,7 @@ impl<F: Clone> Links<F> {
         Some(download.clone())
     }
 
-    /// Forgets the download that was fetched longest ago. Returns false if none was fetched.
+    /// Evicts the least recently fetched download. Returns false if none has been fetched.
     pub(crate) fn forget_oldest_fetched(&mut self) -> bool {
         let downloads = self.downloads.iter();
         let fetched = downloads.filter_map(|(secret, (_, fetched))| Some((*secret, (*fetched)?)));
@@ -148,7 +148,7 @@ impl<F: Clone> Links<F> {
         oldest.is_some_and(|(secret, _)| self.downloads.remove(&secret).is_some())
     }
 
-    /// Lets the files that wait for a client expire by this time.
+    /// Makes all downloads and all uploads that are not yet being imported expire by `latest`.
     pub(crate) fn expire_by(&mut self, latest: Instant) {
         let uploads = self.uploads.values_mut().filter(|it| it.begun.is_none());
         let downloads = self.downloads.values_mut().map(|(it, _)| &mut it.expires);
@@ -157,7 +157,7 @@ impl<F: Clone> Links<F> {
         }
     }
 
-    /// Forgets the files of a database. The name of a download begins with its database's UUID.
+    /// Removes the links and files of a database. The name of a download begins with its database's UUID.
     pub(crate) fn forget(&mut self, database: DatabaseId) {
         let uuid = database.to_string();
         self.slots.retain(|_, slot| slot.database != database);
@@ -166,7 +166,7 @@ impl<F: Clone> Links<F> {
             .retain(|_, (download, _)| !download.name.starts_with(&uuid));
     }
 
-    /// Forgets what is too old.
+    /// Removes expired links and files.
     pub(crate) fn expire(&mut self, now: Instant) {
         self.slots.retain(|_, slot| now < slot.expires);
         self.uploads.retain(|_, upload| now < upload.expires);

@@ -32,7 +32,7 @@ pub(crate) const RETRIED_MAX: Duration = Duration::from_secs(600);
 pub(crate) struct ExportFile {
     pub(crate) name: String,
     pub(crate) secret: Secret,
-    /// Whether it has a past state.
+    /// Whether the file is the export of a past state.
     pub(crate) is_past: bool,
 }
 
@@ -41,12 +41,12 @@ pub(crate) struct Imported {
     pub(crate) num_queries: u64,
     pub(crate) meta: Box<RawValue>,
     pub(crate) final_bookmark: String,
-    /// An earlier try ran the import, and its answer is forgotten.
+    /// An earlier attempt ran the import, and its result was not stored.
     #[serde(skip)]
     pub(crate) is_forgotten: bool,
 }
 
-/// What a node knows of imports and exports.
+/// A node's state of imports and exports.
 #[derive(derive_more::Deref)]
 pub(crate) struct Transfers {
     #[deref]
@@ -101,9 +101,9 @@ impl Transfers {
         self.ended.send_replace(());
     }
 
-    /// Keeps files that wait for a client from filling the spool or the disk for an hour. Fails if no further file should begin.
+    /// Evicts or expires idle files when the spool is filling up. Fails if there is no room for a new file.
     pub(crate) fn make_room(self: &Arc<Self>) -> Result<(), Failure> {
-        /// How long such files stay once no further one may begin.
+        /// How long idle files are still kept once the spool is full.
         const LAST_MINUTE: Duration = Duration::from_secs(60);
         let spool = self.spool()?;
         let links = &mut self.state.lock().links;

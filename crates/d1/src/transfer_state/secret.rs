@@ -1,4 +1,4 @@
-//! Two kinds of 16 bytes in hex: the secret of a link, and the hash of a file.
+//! Two 16-byte values that are written in hex: the secret of a link, and the hash of a file.
 
 use std::str::FromStr;
 

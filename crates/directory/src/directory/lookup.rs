@@ -1,8 +1,8 @@
 //! Finds the cell of a database.
 //!
-//! The home is asked. If its answer is late, all other cells are asked too, and one that has the database ends the wait. A
-//! database does not exist only if the home says so, or the cell to which the home's answer leads. That is never cached,
-//! because the database may be created a moment later.
+//! The lookup goes to the home cell. If the response is late, all other cells are queried too, and the owning cell's response ends
+//! the wait. Only the home cell, or a cell that it redirects to, can establish that a database does not exist. That result is never
+//! cached, because the database may be created a moment later.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -22,7 +22,7 @@ use crate::messages::{Listing, NAMES_PATH, Whereabouts};
 
 /// An answer is late after a round trip around the world.
 const LATE: Duration = Duration::from_millis(300);
-/// So many pointers are followed without a pause. The cells of a move name each other while the target elects a leader.
+/// Redirects followed without backoff. During a move, two cells redirect to each other while the target elects a leader.
 pub const HOPS_UNPAUSED: usize = 6;
 
 impl Directory {
@@ -44,7 +44,7 @@ impl Directory {
         self.cache.lock().forget(name_or_id);
     }
 
-    /// Asks in which cell to look for a database. It may have moved on from there.
+    /// Looks up the cell of a database. The result may be stale if the database has moved.
     pub async fn locate(
         &self,
         name_or_id: &str,
@@ -102,7 +102,7 @@ impl Directory {
         Err(Failure::unavailable(text))
     }
 
-    /// A home that has started on an empty disk knows no cells. `cells` keeps it from denying every database.
+    /// Builds a lookup path. `cells` stops a home cell that restarted on an empty disk from reporting all databases missing.
     fn path_of(&self, name_or_id: &str) -> String {
         format!("{NAMES_PATH}/{name_or_id}?cells={}", self.has_cells())
     }
@@ -149,7 +149,7 @@ impl Directory {
         }
     }
 
-    /// Returns the answer of the cell that has the database. If it is just moving, that is a pointer.
+    /// Queries all cells but `first`. Returns the owning cell's response, or a redirect if the database is being moved.
     async fn ask_others(
         &self,
         first: CellId,
@@ -170,7 +170,7 @@ impl Directory {
                 Ok(_) | Err(_) => {}
             }
         }
-        // The cells of a move name each other. Any other pointer may be old, and would end in "no such database".
+        // The two cells of a move redirect to each other. Any other redirect may be stale, and end in "no such database".
         let mutual = pointers
             .iter()
             .find(|(cell, next)| pointers.get(next) == Some(cell));

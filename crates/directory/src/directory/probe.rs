@@ -1,7 +1,7 @@
 //! Finds out which voter leads another cell.
 //!
-//! Nothing tells a node of an election there. So when an answer is late or a voter does not serve, the node asks all voters
-//! at once. The requests that wait for a cell share one probe. A cell for which none waits is not probed.
+//! A node is not notified of elections in other cells. So when an answer is late or a voter does not serve, the node asks all voters
+//! at once. The requests that wait for a cell share one probe. A cell without waiting requests is not probed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::messages::NAMES_PATH;
 
 /// A cell that has shown no leader for this long has an outage.
 const ELECTION_MAX: Duration = Duration::from_secs(4);
-/// After this long without a probe, nothing is known about a cell that had no leader.
+/// A cell's leaderless state expires after this long without a probe.
 const REMEMBERED: Duration = Duration::from_secs(10);
 /// Time for a connection with TLS and a round trip, around the world.
 const PROBE_WAIT: Duration = Duration::from_millis(1500);
@@ -27,7 +27,7 @@ const REPEAT: Duration = Duration::from_millis(100);
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// The time in which a cell has shown no leader.
+/// The period during which no leader of a cell was found.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Missed {
     since: Instant,
@@ -41,7 +41,7 @@ impl Directory {
         ELECTION_MAX.saturating_sub(missed.unwrap_or_default())
     }
 
-    /// Whether the last search for a cell's leader was in vain.
+    /// Whether the last search for a cell's leader failed.
     pub fn is_missed(&self, cell: CellId) -> bool {
         self.missed(cell).is_some()
     }
@@ -86,7 +86,7 @@ impl Directory {
         }
     }
 
-    /// Asks until a voter leads, or each has had its time to answer.
+    /// Probes the voters until one responds as the leader, or each has responded or timed out once.
     async fn ask_voters(&self, cell: CellId) -> Option<String> {
         let mut urls = self.urls(cell);
         urls.extend(self.leader(cell).filter(|url| !urls.contains(url)));

@@ -15,17 +15,17 @@ use crate::reply::to_json;
 /// Why a voter gave no answer.
 #[derive(Debug, derive_more::From)]
 pub enum VoterError {
-    /// It runs, and does not lead its cell.
+    /// The voter is running, but does not lead its cell.
     NotLeader,
-    /// It runs an older version, or is a replica.
+    /// The node runs an older version, or is a replica.
     UnknownRoute,
-    /// It was not reached, or it refused.
+    /// The voter was unreachable, or rejected the request.
     #[from]
     Failed(Failure),
 }
 
 impl Directory {
-    /// Sends one request to the voter at `url`: a POST of the question as JSON, or a GET if there is none.
+    /// Sends one request to the voter at `url`: a POST of `question` as JSON, or a GET if there is none.
     pub async fn call_voter<A: DeserializeOwned>(
         &self,
         cell: CellId,
@@ -51,7 +51,7 @@ impl Directory {
             StatusCode::NOT_FOUND => Some(VoterError::UnknownRoute),
             _ => is_not_leader(&answer).then_some(VoterError::NotLeader),
         };
-        // The connection is only kept if its answer was read.
+        // Always read the response body, so that the connection can be reused.
         let failure = failure_of(cell, url, answer, deadline).await;
         Err(error.unwrap_or(VoterError::Failed(failure)))
     }

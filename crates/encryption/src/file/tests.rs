@@ -7,7 +7,7 @@ use tidemark_host::{DiskPath, Mode, TempDir};
 use super::*;
 use crate::{DataKey, EncryptedDisk, NodeKeys, WrappedKey};
 
-/// One file, as the machine has it and as a node sees it.
+/// One file, accessible both as stored (encrypted) and as a node reads it (decrypted).
 struct Both {
     stored: DiskPath,
     key: DataKey,
@@ -24,7 +24,7 @@ impl Both {
         }
     }
 
-    /// Each call stands for a new process.
+    /// Returns the decrypted view of the file. Each call simulates a new process.
     fn seen(&self) -> DiskPath {
         EncryptedDisk::over(&self.stored, &self.key)
     }
@@ -188,7 +188,7 @@ fn copy_is_readable_on_the_disk_that_it_was_made_on() {
     }
 }
 
-/// OpenSSL has made these bytes, by the description of the format.
+/// These bytes were produced with OpenSSL, from the format's specification.
 #[test]
 fn file_and_wrapped_key_of_version_1_are_read() {
     let wrapped = WrappedKey(

@@ -1,4 +1,4 @@
-//! Text that ends with a zero byte, and its suffixes.
+//! Suffixes of C strings.
 
 use std::ffi::CStr;
 

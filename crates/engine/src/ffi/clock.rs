@@ -1,4 +1,4 @@
-//! Notices when a statement reads the clock. Its text does not tell, because `'now'` may come from a row or a parameter.
+//! Detects that a statement reads the clock. The SQL does not show it: `'now'` may come from a row or a parameter.
 
 use std::cell::Cell;
 use std::ffi::c_int;
@@ -20,13 +20,13 @@ pub(crate) fn take_clock_was_read() -> bool {
     WAS_READ.take()
 }
 
-/// Wraps the clock of the default VFS, from which ours takes it.
+/// Wraps the clock of the default VFS, which our VFS inherits.
 ///
 /// # Safety
 ///
 /// SQLite is initialised, and no connection is open yet.
 pub(super) unsafe fn wrap() {
-    // SAFETY: a VFS is a writable static of SQLite, and the caller says that nothing uses it.
+    // SAFETY: a VFS is a writable static of SQLite, and the caller guarantees that nothing uses it.
     if let Some(vfs) = unsafe { c::sqlite3_vfs_find(std::ptr::null()).as_mut() }
         && let Some(own) = vfs.xCurrentTimeInt64
     {

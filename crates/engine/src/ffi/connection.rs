@@ -1,4 +1,4 @@
-//! A connection: opening it over a virtual WAL, its bounds, its counters, its errors.
+//! A SQLite connection over a virtual WAL, with its limits, counters and errors.
 
 mod counters;
 mod load;
@@ -43,7 +43,7 @@ pub(crate) use self::vectors::Block;
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
 /// The deadline is checked once in this many steps of the virtual machine.
 const PROGRESS_STEPS: u32 = 400;
-/// The interval that holds while others wait for the run to end. It is more than a point read takes.
+/// Steps between deadline checks while other work waits for the statement. A point read takes fewer steps.
 const PROGRESS_STEPS_IN_HASTE: u32 = 50;
 
 #[derive(Clone, Copy, Debug)]
@@ -55,39 +55,39 @@ pub(crate) struct Setup<'a> {
     pub(crate) busy_timeout: Duration,
 }
 
-/// Why a run was stopped from within.
+/// Why the progress handler interrupted a statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stopped {
-    /// The deadline passed, or nobody waits for it any more.
+    /// The deadline passed, or the request was cancelled.
     Deadline,
-    /// The steps were used up.
+    /// The limit on virtual machine steps was exceeded.
     Budget,
 }
 
-/// Called every now and then while statements run.
+/// A callback that is called periodically while statements run.
 #[derive(derive_more::Debug)]
 #[debug("Pulse")]
 struct Pulse(Box<dyn Fn() + Send>);
 
-/// What the callbacks of a connection see. Shared with its statements, so that it outlives them.
+/// The state for a connection's callbacks. Its statements share it, so that it outlives them.
 #[derive(Debug, Default)]
 pub(super) struct Context {
-    /// Statements of our own are not subject to the authorizer, nor to the bounds.
+    /// Set while an internal statement runs, which skips the authorizer, the deadline and the step limit.
     internal: Cell<bool>,
-    /// VACUUM runs statements of SQLite's own, which are subject to the bounds alone.
+    /// Set during VACUUM, whose nested statements skip the usual authorizer rules but not the deadline or step limit.
     vacuum: Cell<Option<Vacuum>>,
     policy: Cell<Policy>,
-    /// What the authorizer has noticed, while [`Connection::prepare`] compiles a statement.
+    /// The facts that the authorizer collects while [`Connection::prepare`] compiles a statement.
     facts: RefCell<Option<StatementFacts>>,
     guards: RefCell<Guards>,
     /// A statement was compiled since the schema was measured, so the schema may have changed.
     has_compiled: Cell<bool>,
-    /// Where the stack was when SQLite was called last.
+    /// The stack address at the last call into SQLite, for measuring recursion depth.
     stack_start: Cell<usize>,
     offsets: counters::Offsets,
     /// The connection, for its callbacks.
     raw: AtomicPtr<c::sqlite3>,
-    /// The statements inside of the client's are watched, and this came of it so far.
+    /// Set while nested statements are traced for vector indexes. Holds the trace callback's result so far.
     watched: Cell<Option<Result<(), Code>>>,
     refusal: RefCell<Option<Refusal>>,
     deadline: Cell<Option<Instant>>,
@@ -96,7 +96,7 @@ pub(super) struct Context {
     turns: RefCell<Option<TurnTaker>>,
     steps_max: Cell<Option<u64>>,
     steps: Cell<u64>,
-    /// Steps between two looks at the bounds.
+    /// Virtual machine steps between two calls of the progress handler.
     look_every: Cell<u32>,
     stopped: Cell<Option<Stopped>>,
     pulse: OnceCell<Pulse>,
@@ -105,7 +105,7 @@ pub(super) struct Context {
     vfs: RefCell<Option<Vfs>>,
 }
 
-/// Frames of the WAL, and frames of them in the database file, after a checkpoint. -1: unknown.
+/// The number of WAL frames after a checkpoint, and how many are in the database file. -1 means unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CheckpointCounts {
     pub(crate) frames: i32,
@@ -126,16 +126,16 @@ impl VirtualWal for ReadOnlyWal {
 pub(crate) struct Connection {
     raw: *mut c::sqlite3,
     context: Arc<Context>,
-    /// This is `None` if no node owns the connection.
+    /// Memory accounting. `None` if the connection is used outside a node.
     charge: Option<Charge>,
 }
 
-/// The budget from which a connection and its statements reserve.
+/// A connection's memory reservations, and the node's budget that they come from.
 #[derive(Debug)]
 struct Charge {
     budget: Arc<Budget>,
     holder: Holder,
-    /// What the connection itself takes, once it has been allowed to stay open.
+    /// The connection's fixed memory, reserved once it is allowed to stay open while idle.
     memory: RefCell<Reservation>,
     /// The page cache, as it was after the last transaction.
     cache: RefCell<Reservation>,
@@ -182,14 +182,14 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Counts from now on the memory of this connection's statements, answers and patterns.
+    /// Charges the memory of this connection's statements, results and patterns to `budget` from now on.
     pub(crate) fn charged_to(
         mut self,
         budget: &Arc<Budget>,
         patterns: Patterns,
         holder: Holder,
     ) -> Self {
-        // SAFETY: the connection is open, and this owns it.
+        // SAFETY: the connection is open, and `self` owns it.
         unsafe { function_call::attach(self.raw, (patterns, Arc::clone(budget))) };
         let memory = RefCell::new(Reservation::empty(
             budget.sql_connection_bytes.clone(),
@@ -208,7 +208,7 @@ impl Connection {
         self
     }
 
-    /// Opens a database that no node owns. If it has a WAL, that can only be read.
+    /// Opens an ordinary SQLite file outside a node. Its WAL, if any, is read-only.
     pub(crate) fn open_plain(path: &Path, setup: &Setup<'_>) -> Result<Self, Code> {
         Self::open(path, Arc::new(Mutex::new(ReadOnlyWal(None))), setup)
     }
@@ -285,7 +285,7 @@ impl Connection {
         ];
         for (limit, value) in settings {
             let value = c_int::try_from(value).unwrap_or(c_int::MAX);
-            // SAFETY: the connection is open. SQLite cuts the value to what is compiled in.
+            // SAFETY: the connection is open. SQLite clamps the value to its compile-time maximum.
             unsafe { c::sqlite3_limit(self.raw, limit, value) };
         }
     }
@@ -303,8 +303,8 @@ impl Connection {
         result
     }
 
-    /// Compiles the first statement of `sql`. `None`: there is only blank space and comments. Also the
-    /// number of bytes that belong to it. `kept`: it will be run many times.
+    /// Compiles the first statement of `sql`. Returns it, or `None` for only whitespace and comments, and the bytes consumed. Set
+    /// `kept` if the statement will be reused.
     pub(crate) fn prepare(
         &self,
         sql: &CStr,
@@ -314,7 +314,7 @@ impl Connection {
         compiled.map(|(prepared, used)| (prepared.map(|one| one.with(facts)), used))
     }
 
-    /// Compiles a statement, given the facts known of it so far. Returns the facts separately, also after a failure.
+    /// Compiles a statement, adding the authorizer's findings to `facts`. Returns the facts even if compiling fails.
     pub(crate) fn prepare_marked(
         &self,
         sql: &CStr,
@@ -333,7 +333,7 @@ impl Connection {
         let code =
             unsafe { c::sqlite3_prepare_v3(self.raw, text, -1, flags, &mut statement, &mut tail) };
         let facts = context.facts.take().unwrap_or_default();
-        // SAFETY: SQLite made the statement for this connection, and nobody else has it.
+        // SAFETY: SQLite made the statement for this connection, and nothing else owns it.
         let prepared =
             (!statement.is_null()).then(|| unsafe { Prepared::new(statement, context.clone()) });
         let compiled = Code::check(code).and_then(|()| {
@@ -348,7 +348,7 @@ impl Connection {
         (compiled, facts)
     }
 
-    /// Compiles and runs a statement of our own that yields nothing of interest.
+    /// Compiles and runs an internal statement, discarding its rows.
     pub(crate) fn run_internal(&self, sql: &CStr) -> Result<(), Code> {
         let mut statement = self.prepare_internal(sql)?;
         self.internally(|| statement.run_to_end())
@@ -359,7 +359,7 @@ impl Connection {
         prepared.ok_or(Code(Code::MISUSE))
     }
 
-    /// Runs `work` with the authorizer out of the way and without a deadline.
+    /// Runs `work` without the authorizer and without a deadline.
     pub(crate) fn internally<R>(&self, work: impl FnOnce() -> R) -> R {
         let before = self.context.internal.replace(true);
         let result = work();
@@ -367,7 +367,7 @@ impl Connection {
         result
     }
 
-    /// Sets how statements are judged that are compiled from now on.
+    /// Sets the authorizer's policy for statements that are compiled from now on.
     pub(crate) fn set_policy(&self, policy: Policy) {
         self.context.policy.set(policy);
     }
@@ -391,14 +391,14 @@ impl Connection {
         unsafe { function_call::add_to(self.raw, &like::FUNCTIONS) }
     }
 
-    /// Sets the bytes of the longest statement that SQLite compiles.
+    /// Sets the maximum length of a statement in bytes.
     pub(crate) fn set_statement_bytes_max(&self, bytes: u32) {
         let bytes = c_int::try_from(bytes).unwrap_or(c_int::MAX);
-        // SAFETY: the connection is open. SQLite cuts the value to what is compiled in.
+        // SAFETY: the connection is open. SQLite clamps the value to its compile-time maximum.
         unsafe { c::sqlite3_limit(self.raw, c::SQLITE_LIMIT_SQL_LENGTH, bytes) };
     }
 
-    /// Bytes of the longest statement that SQLite compiles.
+    /// Returns the maximum length of a statement in bytes.
     pub(crate) fn statement_bytes_max(&self) -> usize {
         // SAFETY: the connection is open. A negative value changes nothing.
         let max = unsafe { c::sqlite3_limit(self.raw, c::SQLITE_LIMIT_SQL_LENGTH, -1) };
@@ -421,7 +421,7 @@ impl Connection {
         self.context.look_every.get() == PROGRESS_STEPS_IN_HASTE
     }
 
-    /// Sets the bounds of what runs from now on.
+    /// Sets the deadline and the step limit for the following statements.
     pub(crate) fn bound(&self, deadline: Instant, steps_max: Option<u64>) {
         self.context.deadline.set(Some(deadline));
         self.context.steps_max.set(steps_max);
@@ -446,7 +446,7 @@ impl Connection {
         self.context.cancellation.replace(cancellation);
     }
 
-    /// Lets later statements pause between their steps.
+    /// Makes the following statements pause periodically, so that they share the CPU with other requests.
     pub(crate) fn take_turns(&self, turns: Option<TurnTaker>) {
         self.context.turns.replace(turns);
     }
@@ -456,11 +456,10 @@ impl Connection {
         let _ = self.context.pulse.set(Pulse(pulse));
     }
 
-    /// Accounts for a finished statement's steps: those the progress handler did not see included.
-    /// Says whether the bounds are passed.
+    /// Counts a finished statement's steps, including those that the progress handler missed. Returns the limit that was exceeded, if any.
     pub(crate) fn check_bounds(&self, steps_before: u64, statement_steps: u64) -> Option<Stopped> {
         let context = &self.context;
-        // The handler has also seen those of the statements that modules ran inside of this one.
+        // The progress handler's count may be higher: it includes nested statements that modules ran.
         let steps = steps_before.saturating_add(statement_steps);
         context.steps.set(steps.max(context.steps.get()));
         context.passed()
@@ -499,7 +498,7 @@ impl Connection {
     pub(crate) fn take_page_uses(&self) -> (u64, u64) {
         let take = |what| {
             let (mut now, mut highest) = (0, 0);
-            // SAFETY: the connection is open, and both places are ours. It fails for what it does not know alone.
+            // SAFETY: the connection is open, and both out-pointers are valid. The call fails only for an unknown option.
             unsafe { c::sqlite3_db_status(self.raw, what, &raw mut now, &raw mut highest, 1) };
             u64::try_from(now).unwrap_or_default()
         };
@@ -524,7 +523,7 @@ impl Connection {
         unsafe { c::sqlite3_get_autocommit(self.raw) != 0 }
     }
 
-    /// Runs a checkpoint: `mode` is SQLite's number. BUSY means that it did less than it was asked to.
+    /// Runs a checkpoint in SQLite's `mode`. The flag is true if SQLite returned BUSY, so the checkpoint is incomplete.
     pub(crate) fn checkpoint(&self, mode: c_int) -> Result<(bool, CheckpointCounts), Code> {
         let mut counts = CheckpointCounts {
             frames: -1,
@@ -566,13 +565,13 @@ impl Context {
         }
     }
 
-    /// Forgets what the authorizer found in the statement before.
+    /// Clears the authorizer's state from the previous statement.
     pub(super) fn begin_statement(&self) {
         self.guards.take();
         self.refusal.take();
     }
 
-    /// To be called before SQLite may compile anything.
+    /// Records the stack address. Call this before any SQLite call that may compile a statement.
     pub(super) fn enter(&self) {
         self.stack_start.set(stack_address());
     }
@@ -625,7 +624,7 @@ impl Context {
     }
 }
 
-/// About where the stack of this thread ends now.
+/// Returns the approximate stack pointer of this thread.
 fn stack_address() -> usize {
     let here = 0_u8;
     ptr::from_ref(std::hint::black_box(&here)).addr()
@@ -692,7 +691,7 @@ unsafe extern "C" fn x_authorize(
         Ok(Ok(Verdict::Allow)) => c::SQLITE_OK,
         Ok(Ok(Verdict::Ignore)) => c::SQLITE_IGNORE,
         Ok(Err(refusal)) => {
-            // SQLite may go on asking. The first refusal is the cause.
+            // SQLite may call the authorizer again after a refusal. Keep the first, which is the cause.
             context.refusal.borrow_mut().get_or_insert(refusal);
             c::SQLITE_DENY
         }

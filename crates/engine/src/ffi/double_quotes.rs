@@ -1,11 +1,11 @@
-//! Learns which double-quoted words SQLite takes for strings. It reports them only to its error log.
+//! Collects the double-quoted words that SQLite treats as strings. SQLite reports them only to its error log.
 
 use std::cell::RefCell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 
 use libsql_ffi as c;
 
-/// How the log's message begins.
+/// The prefix of SQLite's log message.
 const MESSAGE: &str = "double-quoted string literal: \"";
 const WORDS_MAX: usize = 100;
 
@@ -28,9 +28,9 @@ pub(super) unsafe extern "C" fn x_log(_: *mut c_void, code: c_int, message: *con
     let Some(word) = message.strip_prefix(MESSAGE) else {
         return;
     };
-    // SQLite cuts a long message off.
+    // The closing quote may be missing, because SQLite truncates long messages.
     let word = word.strip_suffix('"').unwrap_or(word).replace("\"\"", "\"");
-    // It fails only while the thread ends.
+    // `try_with` fails only while the thread exits.
     let _ = WORDS.try_with(|words| {
         let mut words = words.borrow_mut();
         if words.len() < WORDS_MAX && !words.contains(&word) {

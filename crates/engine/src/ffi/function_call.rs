@@ -1,4 +1,4 @@
-//! One call of a SQL function that is written in Rust: its arguments, its result, and what its statement keeps for it.
+//! One call of a SQL function that is written in Rust: its arguments, its result, and data cached between rows.
 
 use std::any::Any;
 use std::ffi::{CStr, c_int, c_void};
@@ -111,7 +111,7 @@ pub(super) unsafe fn add_to(
     Ok(())
 }
 
-/// Leaves something with a connection for its functions, until it closes. If SQLite has no memory for it, it is dropped.
+/// Stores a value on the connection for its SQL functions. It is dropped on close, or if SQLite is out of memory.
 ///
 /// # Safety
 ///
@@ -123,7 +123,7 @@ pub(super) unsafe fn attach<T: Any + Send>(connection: *mut c::sqlite3, attached
 }
 
 impl Call<'_> {
-    /// Returns what [`attach`] has left with the connection.
+    /// Returns the value that [`attach`] stored on the connection.
     pub(super) fn attached<T: Any>(&self) -> Option<&T> {
         // SAFETY: the pointer is null or comes from `attach`, and the connection outlives the call.
         let kept = unsafe {
@@ -135,7 +135,7 @@ impl Call<'_> {
         kept?.downcast_ref()
     }
 
-    /// The class of an argument. Ask before [`Call::bytes`], which may turn a blob into a text.
+    /// Returns an argument's storage class. Call it before [`Call::bytes`], which may convert a blob to text.
     pub(super) fn class(&self, index: usize) -> Class {
         let value = self.values[index];
         // SAFETY: the value lives during the call. Reading an integer as one converts nothing.
@@ -156,8 +156,8 @@ impl Call<'_> {
             return Ok(None);
         }
         let value = self.values[index];
-        // SAFETY: a text stays in place until its value is asked for another form, which no method here does. Its
-        // pointer is asked for before its length, as SQLite's manual requires.
+        // SAFETY: the text stays valid until the value is converted again, which no method here does. The pointer is read before the
+        // length, as SQLite's manual requires.
         unsafe {
             let text = c::sqlite3_value_text(value);
             if text.is_null() {
@@ -194,7 +194,7 @@ impl Call<'_> {
         usize::try_from(max).unwrap_or(0)
     }
 
-    /// What an earlier call of this statement left with [`Call::keep`], if that argument is a constant.
+    /// Returns the value that [`Call::keep`] cached for argument `index`. SQLite keeps it only for constant arguments.
     pub(super) fn kept<T: Any + Clone>(&self, index: usize) -> Option<T> {
         let index = c_int::try_from(index).ok()?;
         // SAFETY: the pointer is null or comes from `keep`, and the value is cloned before SQLite can drop it.
@@ -205,7 +205,7 @@ impl Call<'_> {
         kept?.downcast_ref().cloned()
     }
 
-    /// Keeps something that was made from an argument, for the next rows of the statement.
+    /// Caches a value derived from argument `index`, for the statement's next rows.
     pub(super) fn keep<T: Any + Send>(&self, index: usize, made: T) {
         let Ok(index) = c_int::try_from(index) else {
             return;
@@ -262,7 +262,7 @@ unsafe extern "C" fn x_call(
     count: c_int,
     values: *mut *mut c::sqlite3_value,
 ) {
-    // SAFETY: SQLite passes as many values as it says, and perhaps no array for none. The user data come from `add_to`.
+    // SAFETY: `values` has `count` elements, and may be null if `count` is 0. The user data comes from `add_to`.
     let (function, values) = unsafe {
         let values = match usize::try_from(count).unwrap_or(0) {
             0 => &[],
@@ -273,7 +273,7 @@ unsafe extern "C" fn x_call(
     let call = Call { context, values };
     let ran = catch_unwind(AssertUnwindSafe(|| call.finish((function.run)(&call))));
     if ran.is_err() {
-        // Not SQLITE_INTERNAL, which would blame the database's files for what the arguments caused.
+        // Report a panic as an ordinary SQL error. SQLITE_INTERNAL would be treated as a storage failure.
         let name = function.name.to_string_lossy();
         let message = format!("the function {name} failed on these arguments");
         call.finish(Err(Failure::Message(message)));

@@ -17,9 +17,9 @@ use crate::files::wal_format::wal_bytes;
 /// Flags for `xFrames` and `xCheckpoint` that amount to `synchronous=NORMAL`: no sync at a commit, a
 /// sync of the WAL header when the WAL starts over (bits 2 and 3 are for everything but commits).
 pub(super) const SYNC_NORMAL: c_int = DURABLE_SYNC << 2;
-/// Pages handed over at once: SQLite wants a list, which takes memory.
+/// The most pages per `xFrames` call. It limits the memory of the page list that SQLite needs.
 const FRAMES_AT_ONCE: usize = 16_384;
-/// Longest that a reader may take for a look at the WAL's header, should its thread be kept from running.
+/// How long to retry for the write lock while a reader holds it to reread the WAL header, and may be descheduled.
 const LOOK_MAX: Duration = Duration::from_secs(1);
 const PAGE_SIZE_C: c_int = 4096;
 const _: () = assert!(PAGE_SIZE_C as usize == PAGE_SIZE);
@@ -37,7 +37,7 @@ impl WalKey {
         Self { salt, frames }
     }
 
-    /// The generation, as the WAL's header has it.
+    /// Returns the salt from the WAL header, which identifies the WAL's generation.
     pub(crate) fn salt(self) -> [u8; 8] {
         let [[a, b, c, d], [e, f, g, h]] = self.salt.map(u32::to_ne_bytes);
         [a, b, c, d, e, f, g, h]
@@ -48,15 +48,15 @@ impl WalKey {
         self.frames
     }
 
-    /// Whether it is the beginning of the generation after that of `older`. SQLite begins one only when the
-    /// database file has all of the one before, and counts them in the first salt, as big-endian bytes.
+    /// Whether this is the empty start of the WAL generation after `older`'s. SQLite restarts the WAL only after a complete
+    /// checkpoint, and increments the first salt (big-endian) each time.
     pub(crate) fn begins_after(self, older: Self) -> bool {
         let generation = |key: Self| u32::from_be(key.salt[0]);
         self.frames == 0 && generation(self) == generation(older).wrapping_add(1)
     }
 
-    /// Whether it is of the same generation as `newer` and no later in it. Generations themselves have no certain order:
-    /// the first one after a start is drawn.
+    /// Whether this snapshot is in the same WAL generation as `newer`, and not later. Different generations cannot be ordered,
+    /// because the first salt after a start is random.
     pub(crate) fn is_within(self, newer: Self) -> bool {
         self.salt == newer.salt && self.frames <= newer.frames
     }
@@ -97,7 +97,7 @@ impl InnerWal {
         Self { wal }
     }
 
-    /// The object as C has it, for `xClose` and for methods that are handed through.
+    /// Returns the C object, for `xClose` and for methods that are forwarded unchanged.
     pub(super) fn raw(&self) -> &c::libsql_wal {
         &self.wal
     }
@@ -113,9 +113,9 @@ impl InnerWal {
         self.data().pDbFd
     }
 
-    /// Opens the WAL's file once more.
+    /// Opens a second handle to the WAL file.
     pub(super) fn open_again(&mut self) -> Option<DiskFile> {
-        // SAFETY: the file belongs to the object, which `&mut self` holds alone, and which keeps it open.
+        // SAFETY: the WAL object keeps the file open, and `&mut self` gives exclusive access.
         unsafe { super::vfs::open_again(self.data().pWalFd) }
     }
 
@@ -138,7 +138,7 @@ impl InnerWal {
         }
     }
 
-    /// Starts a read transaction. Whether the content changed since this connection's last one.
+    /// Starts a read transaction. Returns whether the content changed since this connection's last one.
     pub(crate) fn begin_read(&mut self) -> Result<bool, Code> {
         let mut changed = 0;
         Code::check(call!(self.xBeginReadTransaction(&mut changed)))?;
@@ -150,8 +150,8 @@ impl InnerWal {
         call!(self.xEndReadTransaction());
     }
 
-    /// Takes the write lock. A read transaction must be open. Nobody else writes, but a reader that saw half of a new header
-    /// has the lock for the moment in which it looks again.
+    /// Takes the write lock. A read transaction must be open. There is no other writer, but a reader that saw a half-written WAL
+    /// header briefly holds the lock to reread it, so BUSY is retried.
     pub(crate) fn begin_write(&mut self) -> Result<(), Code> {
         let begun = Instant::now();
         loop {
@@ -180,13 +180,13 @@ impl InnerWal {
         Code::check(call!(self.xReadFrame(frame, length, into.as_mut_ptr())))
     }
 
-    /// Pages of the database in the current snapshot; 0 if the WAL does not tell.
+    /// Returns the page count of the current snapshot, or 0 if the WAL does not record it.
     pub(crate) fn pages(&mut self) -> u32 {
         call!(self.xDbsize())
     }
 
-    /// Writes `pages`, each once, as one committed WAL transaction. Read and write transactions must be open. Many go in
-    /// several pieces, of which the last one counts for all.
+    /// Writes `pages`, each once, as one committed WAL transaction. Read and write transactions must be open. Many pages are written
+    /// in batches, and the last batch commits them all.
     pub(crate) fn write_commit(
         &mut self,
         pages: &[(PageNo, &[u8; PAGE_SIZE])],
@@ -202,7 +202,7 @@ impl InnerWal {
         let frames = self.key().frames() as usize;
         let written = wal_bytes(frames.saturating_sub(pages.len()))..wal_bytes(frames);
         if let Some(filled) = filled_pieces(written)
-            // Without it the checkpoint has more to write.
+            // Early writeback is optional: if this fails, the checkpoint only has more to write.
             && let Some(wal) = self.open_again()
         {
             begin_write_back(&wal, filled);
@@ -210,7 +210,7 @@ impl InnerWal {
         Ok(())
     }
 
-    /// Writes pages, and commits them with all that were written before if `committed` says how many pages there are then.
+    /// Appends pages to the WAL. If `committed` has the new page count, also commits them and all earlier frames.
     fn write_frames(
         &mut self,
         pages: &[(PageNo, &[u8; PAGE_SIZE])],
@@ -256,14 +256,13 @@ impl InnerWal {
         let mut gather = |file: &OwnFile, bytes: &[u8], offset| {
             gathered.add(bytes, offset, |bytes, offset| file.write(bytes, offset))
         };
-        // SAFETY: the file belongs to the object, which `&mut self` holds alone, and which keeps it open.
+        // SAFETY: the WAL object keeps the file open, and `&mut self` gives exclusive access.
         Code::check(unsafe { with_writes_diverted(wal_file, &mut gather, append) })?;
         let is_written = gathered.is_written();
         is_written.then_some(()).ok_or(Code(Code::INTERNAL))
     }
 
-    /// Reads a page of the database file, past the WAL. Bytes beyond the end of the file are zero, as
-    /// SQLite itself reads them.
+    /// Reads a page of the database file, bypassing the WAL. Bytes beyond the end of the file are zero, as SQLite itself reads them.
     pub(crate) fn read_file(
         &mut self,
         page: PageNo,

@@ -12,8 +12,8 @@ use super::result_code::Code;
 use super::vfs::Vfs;
 use crate::files::sqlite_files::SqliteFiles;
 
-/// What SQLite complains of in the database file at `path`, which nobody changes meanwhile. A WAL beside it is not
-/// looked at. `full`: indexes are compared with their tables too.
+/// Returns the problems that SQLite finds in the file at `path`, which must not change meanwhile. Ignores any WAL. With `full`,
+/// indexes are also compared with their tables.
 pub(crate) fn check(path: &DiskPath, full: bool) -> Result<Vec<String>, Code> {
     let uri = uri(path)?;
     let pragma = if full {
@@ -25,14 +25,14 @@ pub(crate) fn check(path: &DiskPath, full: bool) -> Result<Vec<String>, Code> {
     let flags = c::SQLITE_OPEN_READONLY | c::SQLITE_OPEN_URI;
     // SAFETY: `plain` is dropped before `vfs`.
     let plain = vfs.named(|vfs| unsafe { Plain::open(&uri, flags, vfs) })?;
-    // Clients may have written what a CHECK forbids, under the same pragma: that is their content, and no damage.
+    // Clients can use this pragma to write rows that violate a CHECK, so such rows are not corruption.
     plain.texts(c"PRAGMA ignore_check_constraints=1")?;
     let mut complaints = plain.texts(pragma)?;
     complaints.retain(|complaint| complaint != "ok");
     Ok(complaints)
 }
 
-/// The path as SQLite takes one that says more than a path.
+/// Converts the path to a SQLite `file:` URI with `immutable=1`.
 fn uri(path: &DiskPath) -> Result<CString, Code> {
     let mut text = String::from("file:");
     for byte in path.as_os_str().as_bytes() {

@@ -1,4 +1,4 @@
-//! `like()` for a connection on which a client has made LIKE tell upper case from lower.
+//! `like()` for a connection on which a client has run `PRAGMA case_sensitive_like`.
 //!
 //! That PRAGMA replaces SQLite's function for the life of the connection, and the new one is not deterministic, even when
 //! it is turned off again. Other clients could then neither make nor read a schema with LIKE in an index or a generated
@@ -45,7 +45,7 @@ fn like(call: &Call<'_>, escape: Option<char>) -> Result<Outcome, Failure> {
     Ok(Outcome::Value(Value::Integer((differs == 0).into())))
 }
 
-/// The pattern with a backslash as its escape. `sqlite3_strlike` would take a wildcard for a wildcard.
+/// Rewrites the pattern to use a backslash as its escape, since `sqlite3_strlike` cannot use a wildcard for that.
 fn with_backslash(pattern: &[u8], escape: u8) -> Vec<u8> {
     let (mut bytes, mut new) = (pattern.iter().copied(), Vec::new());
     while let Some(byte) = bytes.next() {

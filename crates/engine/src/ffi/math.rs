@@ -1,6 +1,6 @@
 //! The math functions that SQLite has and D1 offers, and that the library is compiled without.
 //!
-//! As in SQLite, what is not a number, or outside of a function's domain, gives NULL.
+//! As in SQLite, an argument that is not a number, or is outside the function's domain, gives NULL.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::{ptr, slice};
@@ -10,29 +10,28 @@ use libsql_ffi as c;
 use super::result_code::Code;
 use super::{function_call, regexp, text_functions, uuids, writable_schema};
 
-/// A number that SQLite gave or gets.
+/// A numeric argument or result.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Number {
     Integer(i64),
     Real(f64),
 }
 
-/// What a function makes of its arguments.
+/// How a math function computes its result.
 #[derive(Clone, Copy)]
 enum Math {
     Constant(f64),
     One(fn(f64) -> f64),
     Two(fn(f64, f64) -> f64),
-    /// An integer stays one.
+    /// Returns an integer argument unchanged.
     Rounding(fn(f64) -> f64),
-    /// Of what is above zero.
+    /// Defined only for positive arguments.
     Logarithm(fn(f64) -> f64),
     /// Base, then number.
     LogarithmToBase,
 }
 
-/// Name, number of arguments, and what SQLite is handed to give back with each call: static, so that it
-/// outlives every connection.
+/// Each function's name, argument count and implementation. Static, because connections keep pointers into it.
 static FUNCTIONS: [(&CStr, c_int, Math); 30] = [
     (c"acos", 1, Math::One(f64::acos)),
     (c"acosh", 1, Math::One(f64::acosh)),
@@ -66,7 +65,7 @@ static FUNCTIONS: [(&CStr, c_int, Math); 30] = [
     (c"trunc", 1, Math::Rounding(f64::trunc)),
 ];
 
-/// Adds them, and all others of ours, to an open connection.
+/// Registers the math functions and all our other SQL functions on an open connection.
 ///
 /// # Safety
 ///
@@ -89,7 +88,7 @@ pub(super) unsafe fn add_to(connection: *mut c::sqlite3) -> Result<(), Code> {
             )
         })?;
     }
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that the connection is open and not in use.
     unsafe {
         function_call::add_to(connection, &text_functions::FUNCTIONS)?;
         function_call::add_to(connection, &regexp::FUNCTIONS)?;
@@ -137,8 +136,8 @@ unsafe extern "C" fn x_call(
     values: *mut *mut c::sqlite3_value,
 ) {
     let count = usize::try_from(count).unwrap_or(0);
-    // SAFETY: SQLite passes as many values as it says, perhaps none and then perhaps no array; the user
-    // data are what `add_to` gave, and no panic can come from arithmetic on floating point numbers.
+    // SAFETY: `values` has `count` elements, and may be null if `count` is 0. The user data comes from `add_to`, and floating-point
+    // arithmetic cannot panic.
     unsafe {
         let math = *c::sqlite3_user_data(context).cast::<Math>();
         let values = match count {

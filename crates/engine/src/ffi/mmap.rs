@@ -1,4 +1,4 @@
-//! Files of our own, mapped into memory.
+//! Memory-mapped files.
 
 use std::io;
 use std::ops::Range;
@@ -10,15 +10,15 @@ use tidemark_protocol::env::StoredFile;
 
 use super::PagedView;
 
-/// Maps the first `span` bytes of a file that has no name: nobody else can open it, change it or cut it. It may be
-/// shorter still; what lies beyond its end must not be touched.
+/// Maps the first `span` bytes of an unnamed file, which no other process can open, change or truncate. The file may be shorter than
+/// `span`. Bytes past its end must not be accessed.
 pub(crate) fn map(file: BorrowedFd<'_>, span: usize) -> io::Result<MmapMut> {
-    // SAFETY: only this process has the file, and it only grows, or is cut behind what is in use.
+    // SAFETY: only this process has the file, and never truncates the part that is in use.
     unsafe { MmapOptions::new().len(span).map_mut(&file) }
 }
 
-/// Ends a map of which `used` bytes were touched. The kernel gives pages back while it keeps all threads from getting memory,
-/// which takes tenths of a second for some hundred megabytes: so it is done piece by piece.
+/// Unmaps a mapping of which `used` bytes were touched. Frees the pages in pieces, because the kernel blocks all threads' allocations
+/// meanwhile: for tenths of a second with a few hundred megabytes.
 pub(crate) fn unmap(map: MmapMut, used: usize) {
     const PIECE: usize = 4 << 20;
     for from in (0..used.min(map.len())).step_by(PIECE) {
@@ -39,16 +39,16 @@ pub(crate) struct MappedText(Mapping);
 
 #[derive(Debug)]
 enum Mapping {
-    /// As it is in the file.
+    /// A read-only mapping of the file.
     Same(Mmap),
-    /// With changes, which are in memory alone.
+    /// A copy-on-write mapping, whose changes are only in memory.
     Changed(MmapMut),
-    /// Of an encrypted file, with or without changes.
+    /// A decrypted view of an encrypted file, with or without changes.
     Paged(PagedView),
 }
 
 impl MappedText {
-    /// Reads all of it once. If it is no text, returns the offset and the value of the first byte that shows it.
+    /// Maps the file and validates it as UTF-8. The inner error has the offset and value of the first invalid byte.
     pub(crate) fn open(file: &Arc<dyn StoredFile>) -> io::Result<Result<Self, (usize, u8)>> {
         let mapping = match file.to_map() {
             // SAFETY: the caller sees to it that the file does not change.
@@ -61,8 +61,8 @@ impl MappedText {
         Ok(checked.map(|()| Self(mapping)))
     }
 
-    /// The text of the same file with each of these stretches overwritten: by this word, which is no longer than any of
-    /// them, and blanks. Lines stay lines.
+    /// Maps the file with each range in `stretches` replaced by `word` and spaces, keeping the line breaks. `word` must fit into
+    /// every range.
     pub(crate) fn without(
         file: &Arc<dyn StoredFile>,
         stretches: Vec<Range<usize>>,
@@ -71,7 +71,7 @@ impl MappedText {
         let Some(plain) = file.to_map() else {
             return Mapping::paged(file, stretches, word).map(Self);
         };
-        // SAFETY: as above. What is changed here is not in the file.
+        // SAFETY: the caller ensures that the file does not change. Our changes do not reach the file.
         let mut map = unsafe { MmapOptions::new().map_copy(plain)? };
         for stretch in stretches {
             blank_out(&mut map[stretch], word);
@@ -80,7 +80,7 @@ impl MappedText {
     }
 
     pub(crate) fn text(&self) -> &str {
-        // SAFETY: it was looked at when it was opened, and whole statements were overwritten since.
+        // SAFETY: `open` validated the UTF-8, and only whole statements were overwritten since.
         unsafe { std::str::from_utf8_unchecked(self.0.bytes()) }
     }
 }

@@ -19,7 +19,7 @@ use std::ops::Range;
 
 use parking_lot::Mutex;
 
-/// Whether this system can have views.
+/// Whether this operating system supports decrypted memory views of encrypted files.
 pub const CAN_MAP_ENCRYPTED_FILES: bool = cfg!(target_os = "linux");
 
 /// The bytes of a chunk, unless the system's pages are larger.
@@ -29,7 +29,7 @@ const LOADED_MAX: usize = 256;
 /// Fills a buffer of zeros with the content at an offset. It must not read a view.
 type Source = Box<dyn Fn(&mut [u8], usize) -> io::Result<()> + Send>;
 
-/// There is none until the first view is made.
+/// The state of all views in the process. `None` until the first view is created.
 static PAGER: Mutex<Option<Pager>> = Mutex::new(None);
 
 struct Pager {
@@ -76,7 +76,7 @@ impl PagedView {
         unsafe { std::slice::from_raw_parts(start, self.length) }
     }
 
-    /// Has these bytes read again, because they have changed in the source.
+    /// Evicts the chunks that overlap `changed`, so that they are reloaded from the source.
     pub(crate) fn forget(&mut self, changed: Range<usize>) -> io::Result<()> {
         with_pager(|pager| {
             let (view, chunk) = (self.address, pager.chunk);
@@ -121,9 +121,9 @@ impl Pager {
             return Ok(false);
         };
         let offset = (address - view) / self.chunk * self.chunk;
-        // Another thread may have read it meanwhile.
+        // Another thread may have loaded the chunk since the fault.
         if !self.loaded.contains(&(view, offset)) {
-            // SAFETY: the chunk is part of a living view, and gets what the view stands for.
+            // SAFETY: the chunk is part of a live view, and is filled with that view's content.
             unsafe { (self.memory).fill(view + offset, self.chunk, |into| source(into, offset))? };
             self.loaded.push_back((view, offset));
         }
@@ -141,7 +141,7 @@ mod system {
     use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
     use std::ptr::{null_mut, with_exposed_provenance_mut as pointer};
 
-    /// Has the empty file.
+    /// Holds the empty file that is mapped wherever no chunk is loaded.
     pub(super) struct Memory(OwnedFd);
 
     fn mapped(start: *mut c_void) -> io::Result<usize> {
@@ -190,7 +190,7 @@ mod system {
                 .map(drop)
         }
 
-        /// Writes the content elsewhere first, so that other threads see all of it or none.
+        /// Fills a new mapping and then moves it to `address`, so that other threads see all of the content or none.
         pub(super) unsafe fn fill(
             &self,
             address: usize,
@@ -215,7 +215,7 @@ mod system {
         }
     }
 
-    /// When it returns, the instruction runs again.
+    /// The `SIGBUS` handler. When it returns, the faulting instruction runs again.
     extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
         // SAFETY: the kernel passes a valid `info`, and the other calls take numbers or a slice that is alive.
         unsafe {
@@ -272,7 +272,7 @@ mod system {
 mod tests {
     use super::*;
 
-    /// Each word has its own offset.
+    /// Returns a view in which each 8-byte word contains its own offset.
     fn counting(length: usize) -> PagedView {
         let source = |into: &mut [u8], offset| {
             for (at, word) in (offset..).step_by(8).zip(into.as_chunks_mut().0) {
@@ -291,7 +291,7 @@ mod tests {
                 let view = &view;
                 scope.spawn(move || {
                     for step in 1..1500 {
-                        // The threads meet in the same chunks, and each read lies across two.
+                        // The threads read the same chunks, and each read spans two of them.
                         let chunk = (step + thread) % (LOADED_MAX + 50) * 6007 + 1;
                         let at = chunk * CHUNK_MIN - 8;
                         let expected = [at.to_le_bytes(), (at + 8).to_le_bytes()].concat();

@@ -10,12 +10,12 @@ use super::connection::initialize;
 use super::math;
 use super::result_code::Code;
 
-/// Closed when dropped.
+/// An ordinary SQLite connection, closed when dropped.
 #[derive(Debug)]
 pub(super) struct Plain(*mut c::sqlite3);
 
 impl Plain {
-    /// Opens a file, or what `name` stands for. `vfs` is the name of a VFS, or null for the default one.
+    /// Opens the path, URI or `:memory:` in `name`. `vfs` is the name of a VFS, or null for the default one.
     ///
     /// # Safety
     /// That VFS outlives the connection.
@@ -23,7 +23,7 @@ impl Plain {
         let flags = flags | c::SQLITE_OPEN_NOMUTEX | c::SQLITE_OPEN_EXRESCODE;
         let mut plain = Self(ptr::null_mut());
         initialize()?;
-        // SAFETY: the name outlives the call; the handle is closed whatever comes of it.
+        // SAFETY: the name outlives the call, and the handle is closed even if opening fails.
         unsafe {
             let opened = c::sqlite3_open_v2(name.as_ptr(), &mut plain.0, flags, vfs);
             Code::check(opened)?;
@@ -32,7 +32,7 @@ impl Plain {
         Ok(plain)
     }
 
-    /// What `sql` yields, cell by cell, without NULLs.
+    /// Runs `sql` and returns the values of all rows as text, skipping NULLs.
     pub(super) fn texts(&self, sql: &CStr) -> Result<Vec<String>, Code> {
         let mut texts: Vec<String> = Vec::new();
         let out = (&raw mut texts).cast::<c_void>();
@@ -52,7 +52,7 @@ impl Plain {
 
 impl Drop for Plain {
     fn drop(&mut self) {
-        // SAFETY: what was opened here and nowhere else; a null pointer is allowed.
+        // SAFETY: `self` owns the handle. A null pointer is allowed.
         let _nothing_to_do = unsafe { c::sqlite3_close(self.0) };
     }
 }

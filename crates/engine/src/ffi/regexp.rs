@@ -1,7 +1,7 @@
 //! The operator `REGEXP` and the functions `regexp_*`, as sqld offers them.
 //!
-//! As in sqld, numbers and blobs are read as text, a text ends at its first zero byte, and one that is not UTF-8 matches
-//! nothing. Unlike there, a search that reaches its bound is an error and not a mismatch.
+//! As in sqld, numbers and blobs are read as text, a text ends at its first zero byte, and one that is not UTF-8 matches nothing.
+//! Unlike in sqld, a search that reaches its limit is an error and not a mismatch.
 
 use std::sync::Arc;
 

@@ -39,11 +39,11 @@ impl Code {
         self.0 & 0xff
     }
 
-    /// Whether it tells of the machine rather than of a statement.
+    /// Whether the code means a storage or internal failure, rather than an error of the statement.
     ///
-    /// A corrupt virtual table is the statement's affair: clients can write nonsense into the shadow
-    /// tables of their own full-text index. So is what is full: there may be no row id left above
-    /// the largest, or no room for a large transaction, of which nothing has reached the database then.
+    /// A corrupt virtual table is a statement error: clients can write garbage into the shadow tables of their full-text index. So is
+    /// SQLITE_FULL: the row ids may have run out, or there is no space for a large transaction, none of which has reached the
+    /// database.
     pub(crate) fn is_machine(self) -> bool {
         matches!(
             self.primary(),
@@ -111,7 +111,7 @@ fn primary_name(code: i32) -> &'static str {
         .unwrap_or("SQLITE_UNKNOWN")
 }
 
-/// Extended codes that a statement of a client can bring about.
+/// The extended codes that a client's statement can cause.
 const EXTENDED: [(i32, &str); 20] = [
     (c::SQLITE_CONSTRAINT_CHECK, "SQLITE_CONSTRAINT_CHECK"),
     (

@@ -1,4 +1,4 @@
-//! A virtual table made in memory, to see what `CREATE VIRTUAL TABLE` makes.
+//! Runs `CREATE VIRTUAL TABLE` in an in-memory database, to find its shadow tables and columns.
 
 use std::ffi::CStr;
 
@@ -7,17 +7,16 @@ use libsql_ffi as c;
 use super::plain_connection::Plain;
 use super::result_code::Code;
 
-/// What a virtual table comes with.
+/// The shadow tables and column count of a virtual table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Made {
-    /// The tables in which it keeps its content: names, and what makes them.
+    /// The name and the CREATE statement of each shadow table.
     pub(crate) tables: Vec<(String, String)>,
     /// Columns, without those that are hidden.
     pub(crate) columns: u64,
 }
 
-/// Runs `sql`, which the authorizer has let pass and which makes a virtual table, in a database of its own. An error is
-/// SQLite's message.
+/// Runs an already authorized `CREATE VIRTUAL TABLE` in a scratch database. An error is SQLite's message.
 pub(crate) fn make_apart(sql: &CStr) -> Result<Made, String> {
     let flags = c::SQLITE_OPEN_READWRITE | c::SQLITE_OPEN_MEMORY;
     let failed = |code: Code| code.name().to_owned();

@@ -51,7 +51,7 @@ impl Prepared {
         self
     }
 
-    /// What the authorizer noticed when it was compiled first.
+    /// Returns the facts that the authorizer collected when the statement was first compiled.
     pub(crate) fn facts(&self) -> &StatementFacts {
         &self.facts
     }
@@ -60,7 +60,7 @@ impl Prepared {
         &mut self.facts
     }
 
-    /// Whether it cannot write. EXPLAIN never does, whatever it explains.
+    /// Whether the statement cannot write. An EXPLAIN never writes.
     pub(crate) fn is_read_only(&self) -> bool {
         // SAFETY: the statement is alive.
         unsafe {
@@ -68,20 +68,20 @@ impl Prepared {
         }
     }
 
-    /// Whether it has no result columns and is no PRAGMA, so that it runs only for its effect. SQLite calls
-    /// `DROP TRIGGER IF EXISTS` read-only if the trigger is absent, and does not ask the authorizer, but a newer state may have
-    /// the trigger.
+    /// Whether the statement has no result columns and is no PRAGMA, so that it runs only for its effect. SQLite calls
+    /// `DROP TRIGGER IF EXISTS` read-only if the trigger is absent, and does not ask the authorizer, but a newer state may have the
+    /// trigger.
     pub(crate) fn is_command(&self) -> bool {
         self.column_count() == 0 && !self.facts.pragma
     }
 
-    /// Whether it is an EXPLAIN, of either kind.
+    /// Whether the statement is an EXPLAIN or EXPLAIN QUERY PLAN.
     pub(crate) fn is_explain(&self) -> bool {
         // SAFETY: the statement is alive.
         unsafe { c::sqlite3_stmt_isexplain(self.raw) != 0 }
     }
 
-    /// The name of a parameter, from 0, with the character before it. `None` for `?`.
+    /// Returns the name of the 0-based parameter, including its prefix character, or `None` for `?`.
     pub(crate) fn parameter_name(&self, parameter: usize) -> Option<&str> {
         let parameter = c_int::try_from(parameter + 1).ok()?;
         // SAFETY: the statement is alive, and the name as long as it is.
@@ -95,13 +95,13 @@ impl Prepared {
         unsafe { text(c::sqlite3_column_decltype(self.raw, column)) }
     }
 
-    /// The text that it was compiled from.
+    /// Returns the statement's SQL.
     pub(crate) fn sql(&self) -> &str {
         // SAFETY: the statement is alive, and its text stays until it is stepped, which needs `&mut self`.
         unsafe { text(c::sqlite3_sql(self.raw)) }.unwrap_or_default()
     }
 
-    /// Whether its text begins like an INSERT. One that follows WITH is not recognised.
+    /// Whether the SQL begins with INSERT or REPLACE. An INSERT after WITH is not recognised.
     pub(crate) fn begins_with_insert(&self) -> bool {
         let sql = skip_to_statement(self.sql()).as_bytes();
         let begins = |word: &[u8]| {
@@ -122,8 +122,8 @@ impl Prepared {
         usize::try_from(unsafe { c::sqlite3_bind_parameter_count(self.raw) }).unwrap_or(0)
     }
 
-    /// Binds `values` to all parameters, by position. They are lent until the returned guard goes,
-    /// because SQLite reads texts and blobs in place.
+    /// Binds `values` to all parameters, by position. They are borrowed until the returned guard is dropped, because SQLite reads
+    /// texts and blobs in place.
     pub(crate) fn bind<'run>(&'run mut self, values: &'run [Value]) -> Result<Bound<'run>, Code> {
         self.context.begin_statement();
         let bound = Bound {
@@ -175,8 +175,7 @@ impl Prepared {
         }
     }
 
-    /// Makes it ready to run again and lets go of all bound values. The result code repeats that of
-    /// the last step and is of no interest.
+    /// Resets the statement and clears its bindings. The result code only repeats the last step's, so it is ignored.
     pub(crate) fn reset(&mut self) {
         // SAFETY: the statement is alive.
         unsafe {
@@ -185,7 +184,7 @@ impl Prepared {
         }
     }
 
-    /// Runs it to its end and resets it.
+    /// Runs the statement to completion and resets it.
     pub(crate) fn run_to_end(&mut self) -> Result<(), Code> {
         let result = loop {
             match self.step() {
@@ -217,11 +216,10 @@ impl Prepared {
         let Ok(column) = c_int::try_from(column) else {
             return ValueRef::Null;
         };
-        // SAFETY: the statement is alive, and so is the value until the next step or reset, with its text or blob;
-        // the borrow of `self` ends before any of these. That it is "unprotected" means that no lock of SQLite
-        // guards it, of which connections here have none: `&mut self` is what makes this its only use. The pointer is
-        // asked for before the length, as SQLite's manual wants it. Of the value, not of the column, which would be
-        // looked up again for each question.
+        // SAFETY: the value and its text or blob stay valid until the next step or reset, and the borrow of `self` ends before those.
+        // The value is "unprotected" by SQLite's mutex, but our connections have none: `&mut self` gives exclusive access. The
+        // pointer is read before the length, as SQLite's manual requires. Using the value instead of `sqlite3_column_*` saves a
+        // column lookup for each call.
         unsafe {
             let value = c::sqlite3_column_value(self.raw, column);
             let bytes = |data: *const u8| {
@@ -278,27 +276,27 @@ impl Prepared {
         value
     }
 
-    /// libSQL's counter of rows read, set back to zero.
+    /// Returns and resets libSQL's counter of rows read.
     pub(crate) fn take_rows_read(&mut self) -> u64 {
         self.take_status(c::LIBSQL_STMTSTATUS_ROWS_READ)
     }
 
-    /// libSQL's counter of rows written, set back to zero.
+    /// Returns and resets libSQL's counter of rows written.
     pub(crate) fn take_rows_written(&mut self) -> u64 {
         self.take_status(c::LIBSQL_STMTSTATUS_ROWS_WRITTEN)
     }
 
-    /// Steps of the virtual machine, set back to zero.
+    /// Returns and resets the counter of virtual machine steps.
     pub(crate) fn take_steps(&mut self) -> u64 {
         self.take_status(c::SQLITE_STMTSTATUS_VM_STEP)
     }
 
-    /// How often SQLite has compiled it again, set back to zero.
+    /// Returns and resets the counter of recompilations.
     pub(crate) fn take_recompilations(&mut self) -> u64 {
         self.take_status(c::SQLITE_STMTSTATUS_REPREPARE)
     }
 
-    /// Returns the memory that it takes.
+    /// Returns the statement's memory use in bytes.
     pub(crate) fn bytes(&mut self) -> u64 {
         self.take_status(c::SQLITE_STMTSTATUS_MEMUSED)
     }
@@ -310,7 +308,7 @@ impl Prepared {
     }
 }
 
-/// A text of SQLite's; `None` if there is none, or if it is not UTF-8.
+/// Borrows a C string from SQLite. Returns `None` if it is null or not UTF-8.
 ///
 /// # Safety
 /// `raw` is null or ends with a zero, and stays as it is for `'a`.

@@ -1,5 +1,5 @@
-//! Functions on texts: `unistr`, which dumps of newer versions of SQLite call and this one lacks, and `concat_ws`, whose
-//! own one here writes past the end of its buffer when separators take more than 2 GiB (CVE-2025-3277).
+//! Two text functions. `unistr` is missing from our SQLite version, but newer versions' dumps call it. `concat_ws` replaces SQLite's,
+//! which overflows its buffer when separators take more than 2 GiB (CVE-2025-3277).
 
 use tidemark_protocol::Value;
 
@@ -10,8 +10,8 @@ pub(super) static FUNCTIONS: [Function; 2] = [
     Function::deterministic(c"unistr", 1, unistr),
 ];
 
-/// The arguments behind the first, with the first between them. NULL and what is empty are left out: SQLite counts
-/// what is empty since 3.50.2, but indexes and stored columns may hold what this version made.
+/// Joins the other arguments with the first as separator, skipping NULLs and empty strings. SQLite keeps empty strings since 3.50.2,
+/// but existing indexes and stored columns may depend on the old behaviour.
 fn concat_ws(call: &Call<'_>) -> Result<Outcome, Failure> {
     let arguments = (0..call.count()).map(|index| call.bytes(index));
     let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
@@ -38,7 +38,7 @@ fn concat_ws(call: &Call<'_>) -> Result<Outcome, Failure> {
     Ok(Outcome::Text(parts.join(*separator)))
 }
 
-/// The text with its escapes made characters: `\XXXX`, `\uXXXX`, `\+XXXXXX`, `\UXXXXXXXX` and `\\`.
+/// Decodes the escapes `\XXXX`, `\uXXXX`, `\+XXXXXX`, `\UXXXXXXXX` and `\\`.
 fn unistr(call: &Call<'_>) -> Result<Outcome, Failure> {
     let Some(mut rest) = call.bytes(0)? else {
         return Ok(Outcome::Value(Value::Null));
@@ -75,7 +75,7 @@ fn hexadecimal(digits: &[u8]) -> Option<u32> {
     })
 }
 
-/// As UTF-8. What is no character, half of a surrogate pair for instance, gets the bytes that SQLite gives it.
+/// Appends `code` as UTF-8. An invalid code point, such as a lone surrogate, is encoded as SQLite encodes it.
 fn push(made: &mut Vec<u8>, code: u32) {
     if let Some(character) = char::from_u32(code) {
         made.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());

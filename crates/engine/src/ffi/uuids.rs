@@ -24,7 +24,7 @@ fn uuid7(_: &Call<'_>) -> Result<Outcome, Failure> {
     Ok(Outcome::Value(text(Uuid::now_v7())))
 }
 
-/// Converts the argument. The result is NULL if that is no UUID.
+/// Parses the argument as a UUID and applies `to`. Returns NULL if it is not a UUID.
 fn convert(call: &Call<'_>, to: fn(Uuid) -> Value) -> Result<Outcome, Failure> {
     let uuid = match call.class(0) {
         Class::Text => call.text(0)?.and_then(parse),

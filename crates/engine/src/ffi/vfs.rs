@@ -1,7 +1,7 @@
 //! The VFS through which SQLite reaches the files of a database on its [`Disk`](tidemark_host::Disk).
 //!
-//! Each connection has its own, because that is all that SQLite passes when it opens a temporary file. Time, sleep and
-//! randomness are those of SQLite's default VFS.
+//! Each connection has its own VFS, because the VFS is the only context that SQLite passes when it opens a temporary file. Time,
+//! sleep and randomness are those of SQLite's default VFS.
 
 mod file;
 
@@ -28,7 +28,7 @@ use crate::files::sqlite_files::SqliteFiles;
 pub(super) struct Vfs {
     raw: Box<UnsafeCell<c::sqlite3_vfs>>,
     name: CString,
-    /// `raw` points to them.
+    /// Keeps alive the files that `raw` points to.
     _files: Arc<SqliteFiles>,
 }
 
@@ -68,7 +68,7 @@ impl Vfs {
             }
         };
         let mut raw = Box::new(UnsafeCell::new(raw));
-        // No other that is alive has this address.
+        // The address makes the name unique among live VFS objects.
         let name = CString::new(format!("disk-{raw:p}")).expect("it has no zero");
         raw.get_mut().zName = name.as_ptr();
         Ok(Self {
@@ -78,21 +78,21 @@ impl Vfs {
         })
     }
 
-    /// Runs `work`, during which SQLite finds this VFS by the name that `work` is given. Opening and attaching need that.
+    /// Registers this VFS while `work` runs, and passes it the VFS's name. Opening and attaching look a VFS up by name.
     ///
-    /// SQLite searches a list, so a node with thousands of connections must not keep them all in it.
+    /// The lookup is linear, so a node with thousands of connections must not keep them all registered.
     pub(super) fn named<R>(&self, work: impl FnOnce(*const c_char) -> R) -> R {
         struct Listed(*mut c::sqlite3_vfs);
 
         impl Drop for Listed {
             fn drop(&mut self) {
-                // SAFETY: it is still borrowed. A connection keeps its pointer, and does not need the list.
+                // SAFETY: the VFS is still borrowed. An open connection keeps its pointer, and needs no registration.
                 unsafe { c::sqlite3_vfs_unregister(self.0) };
             }
         }
 
         let listed = Listed(self.raw.get());
-        // SAFETY: it stays in place, and is taken out of the list before the borrow ends.
+        // SAFETY: the VFS does not move, and is unregistered before the borrow ends.
         unsafe { c::sqlite3_vfs_register(listed.0, 0) };
         work(self.name.as_ptr())
     }
@@ -181,7 +181,7 @@ unsafe extern "C" fn x_access(
     exists: *mut c_int,
 ) -> c_int {
     answer(|| {
-        // SAFETY: SQLite passes our VFS, a name, and a place for the answer.
+        // SAFETY: SQLite passes our VFS, a name, and a valid out-pointer.
         unsafe { *exists = c_int::from(path(vfs, name).size().is_ok_and(|size| size > 0)) };
         Ok(())
     })
@@ -194,7 +194,7 @@ unsafe extern "C" fn x_full_pathname(
     room: c_int,
     into: *mut c_char,
 ) -> c_int {
-    // SAFETY: SQLite passes a name, and `room` bytes apart from it.
+    // SAFETY: SQLite passes a C string, and a buffer of `room` bytes that does not overlap it.
     unsafe {
         let length = CStr::from_ptr(name).count_bytes() + 1;
         if !usize::try_from(room).is_ok_and(|room| length <= room) {
@@ -219,7 +219,7 @@ mod tests {
     use crate::files::genesis;
     use crate::options::Limits;
 
-    /// Notes the directories of its temporary files.
+    /// A disk that records the directories in which temporary files are created.
     #[derive(Default)]
     struct Noting(Mutex<Vec<PathBuf>>);
 
@@ -258,7 +258,7 @@ mod tests {
         }
     }
 
-    /// In a container `/tmp` may be in memory: a sort would take there what it must not take of the heap.
+    /// In a container `/tmp` may be in memory, so a sort that spilled there would bypass the memory limit.
     #[test]
     fn a_large_sort_spills_onto_the_disk_beside_the_directory_of_its_database() {
         let (home, disk) = (TempDir::new().expect("made"), Arc::new(Noting::default()));

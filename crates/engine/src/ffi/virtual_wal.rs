@@ -1,4 +1,4 @@
-//! A WAL of our own between SQLite's pager and libSQL's WAL: the method table, and its safe face.
+//! A WAL of our own between SQLite's pager and libSQL's WAL: the method table, and its safe interface.
 //!
 //! [`VirtualWal`] is what the overlay and the readers' WAL implement. The functions below translate SQLite's
 //! calls into it: each locks the object, catches panics, and answers with a code. The object is shared
@@ -27,7 +27,7 @@ const FILLED: &str = "libSQL fills in every method of its own WAL and manager";
 /// Replaces libSQL's WAL. The default methods pass reads through and refuse writes. A WAL that takes writes implements all
 /// methods from [`VirtualWal::begin_write`] on, except `end_write`.
 pub(crate) trait VirtualWal: Send + 'static {
-    /// Whether SQLite is told that the WAL exists, even if it is empty. Otherwise it first reads page 1 past the WAL.
+    /// Whether to report even an empty WAL as existing. Otherwise SQLite's first read of page 1 bypasses the WAL.
     const ALWAYS_EXISTS: bool = false;
 
     /// Where the inner WAL is kept: filled when the connection opens it, emptied when it closes.
@@ -37,7 +37,7 @@ pub(crate) trait VirtualWal: Send + 'static {
         self.inner_slot().as_mut().ok_or(Code(c::SQLITE_MISUSE))
     }
 
-    /// Starts a read transaction: whether the page cache is out of date.
+    /// Starts a read transaction. Returns whether the page cache is stale.
     fn begin_read(&mut self) -> Result<bool, Code> {
         self.inner()?.begin_read()
     }
@@ -58,7 +58,7 @@ pub(crate) trait VirtualWal: Send + 'static {
         self.inner()?.read_frame(frame, into)
     }
 
-    /// Pages of the database; 0 if the file's size tells.
+    /// Returns the database's page count, or 0 if SQLite should use the file size.
     fn pages(&mut self) -> u32 {
         self.inner().map_or(0, InnerWal::pages)
     }
@@ -73,7 +73,7 @@ pub(crate) trait VirtualWal: Send + 'static {
         }
     }
 
-    /// Takes pages of a transaction, and with `commit` the transaction itself.
+    /// Receives pages that a transaction wrote. `commit` is set for the last call, which commits it.
     fn frames(
         &mut self,
         _pages: PageList<'_>,
@@ -97,14 +97,14 @@ pub(crate) trait VirtualWal: Send + 'static {
         Ok(())
     }
 
-    /// Runs a checkpoint. They belong to the owner: one that runs beside a commit of another connection can lose data
+    /// Runs a checkpoint. Only the owner connection may: a checkpoint concurrent with a commit of another connection can lose data
     /// (SQLite's WAL-reset bug, unfixed in this version).
     fn checkpoint(&mut self, _call: CheckpointCall) -> Result<(), Code> {
         Err(Code(Code::READONLY))
     }
 }
 
-/// The pages SQLite hands over in one call, lent for its duration.
+/// The pages that SQLite passes to one `xFrames` call, borrowed for that call.
 #[derive(Clone, Copy)]
 pub(crate) struct PageList<'call> {
     next: *const c::libsql_pghdr,
@@ -128,7 +128,7 @@ impl<'call> Iterator for PageList<'call> {
     }
 }
 
-/// A checkpoint that SQLite asks for, to be handed to the inner WAL as it is.
+/// The arguments of SQLite's `xCheckpoint` call, to be forwarded to the inner WAL.
 #[derive(Debug)]
 pub(crate) struct CheckpointCall {
     db: *mut c::sqlite3,
@@ -143,8 +143,8 @@ pub(crate) struct CheckpointCall {
 }
 
 impl CheckpointCall {
-    /// Runs it on libSQL's own WAL. Both files reach the disk a little at a time. It ends before the first page that `check`
-    /// refuses.
+    /// Runs the checkpoint on libSQL's own WAL, flushing the WAL and the database file in small steps. Stops before the first page
+    /// that `check` rejects.
     pub(crate) fn run(
         self,
         inner: &mut InnerWal,
@@ -158,7 +158,7 @@ impl CheckpointCall {
                 _ => Err(Code(Code::INTERNAL)),
             }
         };
-        // Without it the first sync of the checkpoint does it all.
+        // Flush the WAL in small steps. Otherwise the checkpoint's first sync would write it all at once.
         let written = inner.open_again().map(|wal| write_back(&wal));
         if matches!(written, Some(Err(error)) if error.kind() != ErrorKind::Unsupported) {
             return Err(Code(c::SQLITE_IOERR_FSYNC));
@@ -189,7 +189,7 @@ impl CheckpointCall {
     }
 }
 
-/// What stands behind both `wal_manager_impl` and `wal_impl`.
+/// The Rust object that the opaque `wal_manager_impl` and `wal_impl` pointers point to.
 struct Slot<W> {
     wal: Arc<Mutex<W>>,
 }
@@ -437,7 +437,7 @@ unsafe extern "C" fn x_read_frame<W: VirtualWal>(
     }
 }
 
-/// Raw frames are for libSQL's replication calls, which nobody here makes.
+/// Unsupported: only libSQL's replication API reads raw frames, and we do not use it.
 unsafe extern "C" fn x_read_frame_raw(
     _wal: *mut c::wal_impl,
     _frame: c_uint,
@@ -513,7 +513,7 @@ unsafe extern "C" fn x_savepoint_undo<W: VirtualWal>(
 
 unsafe extern "C" fn x_savepoint_forget(_wal: *mut c::wal_impl, _data: *mut c_uint) {}
 
-/// Frame counts are for libSQL's replication calls, which nobody here makes.
+/// Unsupported: only libSQL's replication API counts frames, and we do not use it.
 unsafe extern "C" fn x_frame_count(
     _wal: *mut c::wal_impl,
     _locked: c_int,
@@ -581,7 +581,7 @@ unsafe extern "C" fn x_checkpoint<W: VirtualWal>(
     raw(unsafe { with(wal, |wal: &mut W| wal.checkpoint(call)) })
 }
 
-/// Zero: nobody sets a WAL hook.
+/// Always returns 0, since no WAL hook is set.
 unsafe extern "C" fn x_callback(_wal: *mut c::wal_impl) -> c_int {
     0
 }

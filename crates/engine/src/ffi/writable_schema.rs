@@ -33,7 +33,7 @@ pub(super) unsafe fn add_to(connection: *mut c::sqlite3) -> Result<(), Code> {
     })
 }
 
-/// Lets statements that `work` runs write to the schema. It is read anew afterwards, by every connection.
+/// Lets the statements in `work` write to `sqlite_schema`. Every connection reloads the schema afterwards.
 pub(crate) fn with_writable_schema<R>(
     connection: &Connection,
     work: impl FnOnce() -> R,
@@ -48,7 +48,7 @@ pub(crate) fn with_writable_schema<R>(
     read_anew.and(worked)
 }
 
-/// The schema has a number, by which other connections know that it changed.
+/// Increments `schema_version`, so that other connections reload the schema.
 fn count_change(connection: &Connection) -> Result<(), Code> {
     let mut version = connection.prepare_internal(c"PRAGMA schema_version")?;
     version.step()?;
@@ -63,7 +63,7 @@ unsafe extern "C" fn x_defensive(
     _count: c_int,
     values: *mut *mut c::sqlite3_value,
 ) {
-    // SAFETY: SQLite passes the one value that was announced; the connection is the one that runs this.
+    // SAFETY: the function is registered with one argument, and the connection is running this call.
     unsafe {
         let on: c_int = c::sqlite3_value_int(*values);
         let connection = c::sqlite3_context_db_handle(context);

@@ -4,7 +4,7 @@
 //! write and the leader's term depend. A disk that writes 50 MB/s needs five seconds for a large transaction. So its pages are
 //! written back in portions, and other syncs run in between.
 //!
-//! For the same reason a WAL is handed over as it grows. Linux would collect what all databases write, and then write hundreds of
+//! For the same reason a WAL is written back as it grows. Linux would collect what all databases write, and then write hundreds of
 //! megabytes in one go.
 
 use std::io;
@@ -19,11 +19,10 @@ use super::write_hook::{OwnFile, with_writes_diverted};
 
 /// Bytes written between two syncs of a large file.
 pub(crate) const STEP_BYTES: usize = 1 << 20;
-/// Bytes handed to the disk at once without a sync, which costs less: a millisecond at 250 MB/s.
+/// Bytes per writeback call, which is cheaper than a sync. They take a millisecond at 250 MB/s.
 const BACK_BYTES: usize = 256 << 10;
 
-/// Has the disk write what is new in a file, so that a sync finds little left. Nothing is durable by this alone: the sync
-/// has to follow.
+/// Writes a file's dirty data back in small steps, so that the next sync is short. Only that sync makes the data durable.
 pub fn write_back(file: &DiskFile) -> io::Result<()> {
     let length = usize::try_from(file.size()?).unwrap_or(usize::MAX);
     if length <= BACK_BYTES {
@@ -34,7 +33,7 @@ pub fn write_back(file: &DiskFile) -> io::Result<()> {
         .try_for_each(|offset| end_write_back(file, offset..offset + BACK_BYTES))
 }
 
-/// Has the disk write these bytes, and waits for it.
+/// Writes back a byte range of the file, and waits until that is done.
 #[cfg(target_os = "linux")]
 pub(crate) fn end_write_back(file: &DiskFile, bytes: Range<usize>) -> io::Result<()> {
     use std::os::fd::AsRawFd;
@@ -44,33 +43,33 @@ pub(crate) fn end_write_back(file: &DiskFile, bytes: Range<usize>) -> io::Result
         | libc::SYNC_FILE_RANGE_WAIT_AFTER;
 
     let (offset, length) = (bytes.start as i64, bytes.len() as i64);
-    // SAFETY: a call with numbers alone, on a file that is open.
+    // SAFETY: the call takes no pointers, and the file is open.
     match unsafe { libc::sync_file_range(file.system_file().as_raw_fd(), offset, length, ALL) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// Elsewhere there is no such call: the sync does it all.
+/// Does nothing: only Linux has `sync_file_range`. The later sync writes everything.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn end_write_back(_file: &DiskFile, _bytes: Range<usize>) -> io::Result<()> {
     Ok(())
 }
 
-/// The pieces that these bytes at the end of a file have filled. `None` also after a large write, which would fill the disk's queue.
+/// Returns the aligned blocks that an append has completed. `None` if there are none, or enough to fill the disk's queue.
 pub(super) fn filled_pieces(written: Range<usize>) -> Option<Range<usize>> {
     let piece = |offset: usize| offset - offset % BACK_BYTES;
     let filled = piece(written.start)..piece(written.end);
     (!filled.is_empty() && filled.len() <= STEP_BYTES).then_some(filled)
 }
 
-/// Has the disk begin to write these bytes, and does not wait for it. A failure shows at the next sync.
+/// Starts writing back a byte range, without waiting. The next sync reports any failure.
 #[cfg(target_os = "linux")]
 pub(crate) fn begin_write_back(file: &DiskFile, bytes: Range<usize>) {
     use std::os::fd::AsRawFd;
 
     let (offset, length) = (bytes.start as i64, bytes.len() as i64);
-    // SAFETY: a call with numbers alone, on a file that is open.
+    // SAFETY: the call takes no pointers, and the file is open.
     unsafe {
         libc::sync_file_range(
             file.system_file().as_raw_fd(),
@@ -81,12 +80,11 @@ pub(crate) fn begin_write_back(file: &DiskFile, bytes: Range<usize>) {
     };
 }
 
-/// Elsewhere there is no such call.
+/// Does nothing: only Linux has `sync_file_range`.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn begin_write_back(_file: &DiskFile, _bytes: Range<usize>) {}
 
-/// Runs `work`, during which the file is synced each time that a step was written to it. `check` sees each write first,
-/// and may refuse it.
+/// Runs `work`, syncing the file after every `STEP_BYTES` written to it. `check` sees each write first, and may refuse it.
 ///
 /// # Safety
 /// `file` is open, and nobody uses it meanwhile but `work`, which does not close it.

@@ -1,19 +1,18 @@
-//! The frames of a commit reach the WAL in few calls.
+//! Batches a commit's WAL frames into few system calls.
 //!
-//! SQLite writes the header and the page of each frame separately, and the calls cost more than the copies. So frames are
-//! gathered here. The last one is in the file when its own write returns: SQLite shows the frames to readers only after
-//! that, and hears of any error in time.
+//! SQLite writes each frame's header and page separately, and the calls cost more than copying into a buffer. The buffer is flushed
+//! during the last frame's write, so SQLite gets any error before it makes the frames visible to readers.
 
 use super::result_code::Code;
 use crate::files::wal_format::{FRAME_BYTES, HEADER_BYTES};
 
-/// Bytes of one call.
+/// The buffer is flushed at this size.
 const CALL_BYTES_MAX: usize = 16 * FRAME_BYTES;
 
-/// Frames on their way to the end of the WAL.
+/// Buffers frames that are being appended to the WAL.
 pub(super) struct WriteBuffer {
     bytes: Vec<u8>,
-    /// Offset after them.
+    /// The file offset after the buffered bytes.
     end: Option<i64>,
     /// Bytes of the frames that SQLite has yet to hand over.
     missing: usize,
@@ -36,7 +35,7 @@ impl WriteBuffer {
         offset: i64,
         write: impl FnOnce(&[u8], i64) -> Result<(), Code>,
     ) -> Result<(), Code> {
-        // SQLite syncs the header, so that is not held back.
+        // Write the WAL header unbuffered, because SQLite syncs it next.
         if offset < HEADER_BYTES as i64 {
             return write(bytes, offset);
         }
@@ -66,7 +65,7 @@ mod tests {
 
     use super::*;
 
-    /// The writes by which SQLite begins a WAL with so many frames.
+    /// Returns the writes that SQLite makes for a new WAL with `frames` frames.
     fn writes(frames: usize) -> impl Iterator<Item = (Vec<u8>, i64)> {
         let lengths = std::iter::once(32).chain([24, PAGE_SIZE].repeat(frames));
         lengths.zip(0..).scan(0, |end, (length, fill)| {

@@ -11,7 +11,7 @@ use super::result_code::Code;
 /// Every sync has this flag. Without it, macOS leaves the data in the drive's cache. On Linux it changes nothing.
 pub(super) const DURABLE_SYNC: c_int = c::SQLITE_SYNC_FULL;
 
-/// A file of SQLite's with the methods that it came with.
+/// A SQLite file with its original I/O methods.
 pub(super) struct OwnFile {
     file: *mut c::sqlite3_file,
     methods: *const c::sqlite3_io_methods,
@@ -36,10 +36,10 @@ impl OwnFile {
     }
 }
 
-/// Takes bytes and their offset in place of the file.
+/// A closure that handles a file's writes. It gets the bytes and their offset.
 pub(super) type Write<'w> = &'w mut dyn FnMut(&OwnFile, &[u8], i64) -> Result<(), Code>;
 
-/// The methods of a file with another way of writing. SQLite sees the first field.
+/// A file's method table with `xWrite` replaced. SQLite sees only the first field.
 #[repr(C)]
 struct Diverted<'w> {
     methods: c::sqlite3_io_methods,

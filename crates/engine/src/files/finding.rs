@@ -1,4 +1,4 @@
-//! What an inspection finds wrong with a file.
+//! A problem that an inspection found in a file.
 
 use std::io;
 
@@ -8,25 +8,25 @@ use tidemark_host::DiskPath;
 pub struct Finding {
     pub severity: Severity,
     pub path: DiskPath,
-    /// Where in it, in bytes; 0 also for what is wrong with the whole.
+    /// The byte offset in the file, or 0 if the problem concerns the whole file.
     pub offset: u64,
     pub found: String,
     pub expected: String,
 }
 
-/// How bad something is that was found.
+/// How serious a finding is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Severity {
-    /// What a process leaves that was killed. The next start mends it.
+    /// Left incomplete by a killed process. The next start repairs it.
     Unfinished,
-    /// It could not be read.
+    /// The file could not be read.
     Unread,
-    /// It is not what was written.
+    /// The file's content differs from what was written.
     Damage,
 }
 
 impl Finding {
-    /// Damage at a place.
+    /// Reports damage at `offset` of a file.
     pub fn damage(
         path: &DiskPath,
         offset: u64,

@@ -8,10 +8,10 @@ use tidemark_protocol::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 
 use crate::files::hash::page_hash;
 
-/// SQLite 3.47.0, which wrote none of this but is named as the last writer.
+/// SQLite 3.47.0, for the header field that names the version that last wrote the file.
 const SQLITE_VERSION: u32 = 3_047_000;
 
-/// The page size as the file format has it, less its low byte, which is zero.
+/// The high byte of the header's page size. The low byte is zero.
 const PAGE_SIZE_HIGH: u8 = 0x10;
 const _: () = assert!((PAGE_SIZE_HIGH as usize) << 8 == PAGE_SIZE);
 
@@ -60,7 +60,7 @@ pub fn position() -> Position {
 mod tests {
     use super::*;
 
-    /// The genesis page is on every disk of every cluster: a change would be another database.
+    /// Every cluster has this page on disk, so changing it would break existing databases.
     #[test]
     fn genesis_position_never_changes() {
         assert_eq!(position().to_string(), "1.0:4fecde8dc979e161");

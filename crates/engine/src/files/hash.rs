@@ -33,7 +33,7 @@ pub(crate) struct PageHashes {
 }
 
 impl PageHashes {
-    /// Those of a state, page 1 first.
+    /// Wraps the page hashes of a state, page 1 first.
     pub(crate) fn of(hashes: Vec<u64>) -> Self {
         Self {
             checksum: StateChecksum(hashes.iter().fold(0, |sum, hash| sum ^ hash)),
@@ -42,7 +42,7 @@ impl PageHashes {
         }
     }
 
-    /// No hashes yet, and memory for those of so many pages.
+    /// Returns an empty table with capacity for `page_count` hashes.
     pub(crate) fn room_for(page_count: u32) -> Self {
         Self::of(Vec::with_capacity(with_spare(page_count as usize)))
     }
@@ -53,7 +53,7 @@ impl PageHashes {
         self.checksum.0 ^= hash;
     }
 
-    /// By page number, page 1 first.
+    /// Returns the hashes in page order, page 1 first.
     pub(crate) fn as_slice(&self) -> &[u64] {
         &self.hashes
     }
@@ -108,7 +108,7 @@ impl PageHashes {
             })
     }
 
-    /// Follows one transaction.
+    /// Applies one transaction's changes.
     #[cfg(test)]
     fn advance(&mut self, change: &Change) {
         self.resize(change.pages_after);
@@ -118,7 +118,7 @@ impl PageHashes {
     }
 }
 
-/// What one transaction does to the hashes.
+/// The hashes of the pages that one transaction wrote, and the new page count.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     pub(crate) pages: Vec<(PageNo, u64)>,
@@ -150,7 +150,7 @@ pub(crate) struct TipHashes {
 }
 
 impl TipHashes {
-    /// No transaction ahead.
+    /// Starts equal to `base`.
     pub(crate) fn of(base: &PageHashes) -> Self {
         let (page_count, checksum) = (base.page_count(), base.checksum());
         Self {
@@ -176,7 +176,7 @@ impl TipHashes {
             .unwrap_or_else(|| base.get(page))
     }
 
-    /// Follows one more transaction.
+    /// Applies one more transaction's changes.
     pub(crate) fn advance(&mut self, base: &PageHashes, change: &Change) {
         // Pages cut off count as zero from now on, also if the database grows again later.
         for page in (change.pages_after + 1..=self.page_count).map(PageNo) {
@@ -190,7 +190,7 @@ impl TipHashes {
         }
     }
 
-    /// The state `changes` ahead of `base`.
+    /// Returns the state after applying `changes` to `base`.
     pub(crate) fn after<'a>(
         base: &PageHashes,
         changes: impl IntoIterator<Item = &'a Change>,
@@ -213,7 +213,7 @@ impl TipHashes {
     }
 }
 
-/// The room for a table that may grow. A `Vec` by itself would double it.
+/// Returns a capacity with a little room to grow, where a `Vec` would double it.
 fn with_spare(count: usize) -> usize {
     count + count / 16
 }
@@ -253,8 +253,8 @@ mod tests {
         assert_ne!(page_hash(PageNo(1), &[7; PAGE_SIZE]), 0);
     }
 
-    /// A page goes A, B, A while the first of the three is acknowledged; and pages that were cut off
-    /// come back. The difference kept for the tip must always give what the whole would.
+    /// A page changes A, B, A while the first change is acknowledged, and truncated pages reappear. The incremental hashes of the
+    /// uncommitted state must always equal a full recomputation.
     #[test]
     fn the_tip_agrees_with_the_whole_at_every_step() {
         let changes = [

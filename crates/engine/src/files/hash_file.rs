@@ -1,15 +1,15 @@
 //! The file `hashes` has the hash of each page of `main.db`, so that a large database opens without being read.
 //!
-//! Opening lays the pages of the WAL over these hashes, and looks their checksum up in `positions`. If anything does not fit,
-//! it removes the file and reads every page. Otherwise each page is [checked when it is read](crate::state::known_hashes). So a wrong
-//! file can never cause a wrong answer. But it could make sound pages look damaged, or make the log skip a transaction.
+//! Opening lays the pages of the WAL over these hashes, and looks their checksum up in `positions`. If anything does not fit, it
+//! removes the file and reads every page. Otherwise each page is [checked when it is read](crate::state::known_hashes). So a wrong
+//! file can never cause a wrong answer. But it could make intact pages look damaged, or make the log skip a transaction.
 //!
 //! # Why it describes `main.db`
 //!
-//! 1. Before frames are copied to `main.db`, the header names the WAL's generation and length, and is synced. The file then
-//!    counts only beside a WAL that still has these frames. They cover every page that the copy changes or tears.
-//! 2. Once `main.db` has all frames and is synced, the changed hashes are appended. Then the header takes them in, and names
-//!    the modification time of `main.db` instead of a WAL. Neither write is synced.
+//! 1. Before frames are copied to `main.db`, the header names the WAL's generation and length, and is synced. The file then is valid
+//!    only with a WAL that still has these frames. They cover every page that the copy changes or tears.
+//! 2. Once `main.db` has all frames and is synced, the changed hashes are appended. Then the header is updated to include them, and
+//!    names the modification time of `main.db` instead of a WAL. Neither write is synced.
 //!
 //! | event | the next open |
 //! |---|---|
@@ -35,7 +35,7 @@ use crate::files::{self, HASHES, WAL, at, main_path};
 use crate::options::SMALL_BYTES_MAX;
 use crate::state::known_hashes::{KnownHashes, Version};
 
-/// A database up to this size has no file. Reading it takes less time than the sync of step 1.
+/// A database up to this size has no hash file. Reading all its pages is faster than syncing that file's header.
 const UNSTORED_BYTES_MAX: u64 = 256 << 10;
 const MAGIC_AND_VERSION: [u8; 6] = *b"TMHA\x01\0";
 const HEADER_BYTES: usize = 40;
@@ -56,15 +56,15 @@ pub(crate) struct HashFile {
 struct Header {
     needs: Needs,
     pages: u32,
-    /// The hashes behind the header, page 1 first.
+    /// The number of hashes in the table after the header, which starts with page 1.
     table_count: u32,
-    /// The changes behind the table, oldest first.
+    /// The number of changed hashes appended after the table, oldest first.
     change_count: u32,
     /// Covers the table and the changes.
     crc: u32,
 }
 
-/// What the other files must be like for the hashes to count.
+/// The condition on `main.db` or its WAL under which the stored hashes are valid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Needs {
     /// `main.db` was last modified at this second and nanosecond.
@@ -98,7 +98,7 @@ impl HashFile {
         }
     }
 
-    /// Reads the hashes, if they are whole and count beside this WAL. They do not hold for the pages in the WAL.
+    /// Reads the hashes, if they are intact and valid with this WAL. They do not cover pages that the WAL has changed.
     pub(crate) fn load(directory: &DiskPath, wal: WalKey) -> Option<(Self, PageHashes)> {
         let mut file = directory.join(HASHES).open().ok()?;
         let header = Header::read(&mut file)?;
@@ -116,7 +116,7 @@ impl HashFile {
         Some((Self { directory, header }, hashes))
     }
 
-    /// Removes a file that does not count. A power loss must not bring it back, because step 1 no longer maintains it.
+    /// Removes an invalid hash file durably. Checkpoints no longer update it, so a power loss must not bring it back.
     pub(crate) fn remove(directory: &DiskPath) -> Result<Self, EngineError> {
         let path = directory.join(HASHES);
         if path.try_exists().map_err(at("look for", &path))? {
@@ -141,18 +141,18 @@ impl HashFile {
         });
     }
 
-    /// Step 1. The caller must sync the result before it copies a frame.
+    /// Records the WAL in the header before a checkpoint (step 1). The caller must sync the result before copying a frame.
     pub(crate) fn before_copy(&mut self, wal: WalKey) -> Result<UnsyncedHeader, EngineError> {
         let path = self.directory.join(HASHES);
         let Some(header) = self.header.as_mut().filter(|_| wal.frames() > 0) else {
             return Ok(UnsyncedHeader(None));
         };
-        // If the WAL has started over without step 2, the present one does not cover all that changed.
+        // Keep the old condition if the WAL restarted before `after_copy` ran: the new WAL does not cover all changes.
         if !matches!(header.needs, Needs::Wal(needed) if !needed.is_within(wal)) {
             header.needs = Needs::Wal(wal);
         }
         let file = match path.open_with(Mode::WRITE) {
-            // A reader has found damage.
+            // A reader found damage and removed the hash file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 files::sync_directory(&self.directory)?;
                 self.header = None;
@@ -164,7 +164,7 @@ impl HashFile {
         Ok(UnsyncedHeader(Some((file, path))))
     }
 
-    /// Step 2. `main.db` holds `version`, and is synced.
+    /// Stores the changed hashes after a complete checkpoint (step 2). `main.db` must hold `version` and be synced.
     pub(crate) fn after_copy(&mut self, known: &KnownHashes, version: Version) {
         self.update(|this, main| {
             let pages = u32::try_from(main.size / PAGE_SIZE as u64).map_err(io::Error::other)?;
@@ -198,12 +198,12 @@ impl HashFile {
         if let Err(error) = written {
             let directory = self.directory.display();
             tracing::warn!(%directory, %error, "page hashes are not stored; the next open reads the whole database");
-            // A file that stays has the header of step 1, or none.
+            // A failed removal is safe: the file still has the header from `before_copy`, or none.
             let _ = Self::remove(&self.directory);
         }
     }
 
-    /// `fill` gives the hashes that follow so many pages.
+    /// Writes a new hash file. `fill` gets the number of pages to skip, and a buffer for the next hashes.
     fn write_table(
         &self,
         needs: Needs,
@@ -242,7 +242,7 @@ impl HashFile {
     }
 }
 
-/// The header of step 1, which a copier syncs on its own thread.
+/// A header written before a checkpoint and not yet synced. A background checkpoint syncs it on its own thread.
 #[derive(Debug)]
 #[must_use]
 pub(crate) struct UnsyncedHeader(Option<(DiskFile, DiskPath)>);
@@ -269,7 +269,7 @@ impl Header {
             + u64::from(self.change_count) * CHANGE_BYTES as u64
     }
 
-    /// The caller counts the entries afterwards.
+    /// Appends entries and updates the CRC. The caller updates the entry count afterwards.
     fn write_at_end(&mut self, file: &DiskFile, entries: &[u8]) -> io::Result<()> {
         let mut crc = crc32fast::Hasher::new_with_initial(self.crc);
         crc.update(entries);

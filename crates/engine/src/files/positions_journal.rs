@@ -45,7 +45,7 @@ pub(crate) struct Journal {
     directory: DiskPath,
     path: DiskPath,
     id: LocalId,
-    /// The first append opens it.
+    /// The journal's file, opened by the first append.
     file: Option<CachedFile>,
     durable: Position,
     last: Position,
@@ -77,7 +77,7 @@ impl Journal {
         })
     }
 
-    /// Opens the journal and cuts off a damaged tail. `None`: there is none that can be read.
+    /// Opens the journal and truncates a damaged tail. Returns `None` if it is missing or has no valid entry.
     pub(crate) fn open(directory: &DiskPath, id: LocalId) -> Result<Option<Found>, OpenError> {
         let path = directory.join(POSITIONS);
         let opened = path.open_with(Mode::APPEND);
@@ -119,7 +119,7 @@ impl Journal {
         self.durable
     }
 
-    /// Notes the position that the next injection leads to.
+    /// Appends the position that the next write to the WAL will lead to.
     pub(crate) fn append(
         &mut self,
         position: &Position,
@@ -148,7 +148,7 @@ impl Journal {
         self.file = Some(file.expect("the journal is there"));
     }
 
-    /// Notes that the database file holds `durable` and is synced: all older entries go.
+    /// Replaces all entries with `durable`. The database file must hold that state and be synced.
     pub(crate) fn rewrite(&mut self, durable: Position) -> Result<(), EngineError> {
         if self.durable == durable && self.last == durable {
             return Ok(());
@@ -158,25 +158,25 @@ impl Journal {
     }
 }
 
-/// The entries of a journal, without opening it. None if it cannot be read.
+/// Reads a journal's entries without changing the file. The result is empty if it cannot be read.
 pub(crate) fn read(directory: &DiskPath, id: LocalId) -> Vec<Position> {
     let bytes = directory.join(POSITIONS).read();
     bytes.map_or_else(|_| Vec::new(), |bytes| decode(id, &bytes))
 }
 
-/// Most findings that are told of one journal: where nothing fits, each of its entries would be one.
+/// The most findings reported per journal. In a wholly corrupt one, every entry would be a finding.
 const FINDINGS_MAX: usize = 20;
 
-/// A journal as it lies there, damage and all.
+/// The result of inspecting a journal: its valid entries and its problems.
 #[derive(Debug)]
 pub(crate) struct Survey {
-    /// The entries that are whole, oldest first.
+    /// The intact entries, oldest first.
     pub(crate) entries: Vec<Position>,
-    /// What is wrong: where, what is there, what should be, and whether a crash leaves such.
+    /// Each problem's offset, found and expected values, and whether a crash can explain it.
     wrong: Vec<(usize, String, String, bool)>,
 }
 
-/// Looks at the bytes of a journal of this database.
+/// Inspects the bytes of a database's journal, continuing past damaged entries.
 pub(crate) fn survey(id: LocalId, bytes: &[u8]) -> Survey {
     let mut survey = Survey {
         entries: Vec::new(),
@@ -212,7 +212,7 @@ pub(crate) fn survey(id: LocalId, bytes: &[u8]) -> Survey {
 }
 
 impl Survey {
-    /// What is wrong with the file at this path.
+    /// Returns the problems as findings about the file at `path`.
     pub(crate) fn findings(&self, path: &DiskPath) -> impl Iterator<Item = Finding> {
         self.wrong
             .iter()
@@ -244,7 +244,7 @@ fn encode_entry(position: &Position) -> [u8; ENTRY_BYTES] {
     entry
 }
 
-/// The database a journal belongs to, if the bytes are one of a version we know.
+/// Returns the database id from a journal's header, if the magic and version match.
 fn owner_of(bytes: &[u8]) -> Option<LocalId> {
     let header = encode(LocalId::CATALOGUE, &crate::files::genesis::position());
     let is_ours = bytes.get(..8)? == &header[..8];
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(reopened(directory.path()), [at(9), at(10)]);
     }
 
-    /// The journal of version 1: written the same today, and read for ever.
+    /// Version 1 of the journal is still written byte for byte, and must always stay readable.
     #[test]
     fn golden_journal_of_version_1_is_read_and_written_the_same() {
         let golden = DiskPath::system(env!("CARGO_MANIFEST_DIR")).join("testdata/positions-1.bin");
@@ -347,7 +347,7 @@ mod tests {
         assert_eq!(read, [at(5), at(6), at(0x0102_0304_0506)]);
     }
 
-    /// Whatever byte is lost or changed, what remains is a prefix of the truth.
+    /// Whichever byte is lost or changed, the entries read are a prefix of those written.
     #[test]
     fn damage_ends_the_list_and_is_cut_off() {
         let directory = TempDir::new().expect("a directory");

@@ -19,20 +19,20 @@ use tidemark_protocol::transaction::{Backing, RECORD_BYTES_MAX};
 use crate::ffi::{PagedView, map, unmap};
 use crate::files;
 
-/// Most bytes of one: a transaction that runs may have two images of each page.
+/// The maximum size of a spill file. A running transaction may hold two images of each page.
 const SPAN: usize = 2 * RECORD_BYTES_MAX + (64 << 20);
 
 const MAPPED: &str = "mapped until it is dropped";
 
-/// Bytes in a file without a name.
+/// A growable byte buffer in an unnamed temporary file.
 #[derive(Debug)]
 pub struct Spill {
     directory: DiskPath,
     file: DiskFile,
-    /// There until the end.
+    /// `None` only during drop.
     map: Option<View>,
     length: usize,
-    /// The longest that it ever was.
+    /// The largest `length` so far.
     touched: usize,
 }
 
@@ -46,7 +46,7 @@ impl Spill {
     /// A record for which no memory is reserved goes to a file beyond this size.
     pub const UNRESERVED_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 4 << 20 };
 
-    /// An empty one on the disk of `directory`.
+    /// Creates an empty spill file on the disk of `directory`.
     pub fn new(directory: &DiskPath) -> io::Result<Self> {
         let file = directory.temporary_file()?;
         let view = if let Some(plain) = file.to_map() {
@@ -75,7 +75,7 @@ impl Spill {
 }
 
 impl Drop for Spill {
-    /// Others may be waiting for the thread that drops it: readers, or the tasks of a runtime thread.
+    /// Unmaps and closes the file on another thread, because readers or async tasks may be waiting for this one.
     fn drop(&mut self) {
         let Some(map) = self.map.take() else {
             return;
@@ -136,13 +136,13 @@ impl Backing for Spill {
     }
 
     fn freeze(self: Box<Self>) -> Bytes {
-        // What was undone takes no room. If that fails, it does for a while.
+        // Free the disk space of rolled-back bytes. If this fails, it is freed when the file closes.
         let _ = self.file.set_len(self.length as u64);
         Bytes::from_owner(Frozen(*self))
     }
 }
 
-/// One that changes no more.
+/// A read-only spill file.
 struct Frozen(Spill);
 
 impl AsRef<[u8]> for Frozen {

@@ -8,7 +8,7 @@ use tidemark_protocol::env::StoredFile;
 
 use crate::ffi::MappedText;
 
-/// A file of SQL, in UTF-8. It is read where it is, so it takes no memory to speak of, and must not change meanwhile.
+/// A memory-mapped file of UTF-8 SQL. It uses almost no heap, and must not change while it is open.
 #[derive(Debug)]
 pub struct SqlFile {
     file: Arc<dyn StoredFile>,
@@ -19,10 +19,10 @@ pub struct SqlFile {
 pub enum SqlFileError {
     #[error("the file cannot be read: {0}")]
     Io(io::Error),
-    /// It is something else than text, or text in another encoding.
+    /// The file is binary, or has another encoding.
     #[error("the file is not UTF-8: byte {at} is 0x{byte:02x}")]
     Encoding {
-        /// Where, from 0.
+        /// The offset of the first invalid byte.
         at: usize,
         byte: u8,
     },
@@ -35,7 +35,7 @@ impl From<io::Error> for SqlFileError {
 }
 
 impl SqlFile {
-    /// Maps it and reads it once, to see that it is text.
+    /// Maps the file and validates it as UTF-8.
     pub fn open(file: Arc<dyn StoredFile>) -> Result<Self, SqlFileError> {
         match MappedText::open(&file)? {
             Ok(text) => Ok(Self { file, text }),

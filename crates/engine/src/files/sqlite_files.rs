@@ -26,19 +26,19 @@ pub(crate) struct SqliteFiles {
     budget: Arc<Budget>,
     main_file: Mutex<Option<Arc<CachedFile>>>,
     wal_file: Mutex<Option<Arc<CachedFile>>>,
-    /// Opening may have made the WAL, so its first sync includes its name.
+    /// Opening may have created the WAL, so its first sync also syncs the directory.
     pub(crate) wal_may_be_new: AtomicBool,
     pub(crate) locks: Mutex<Locks>,
     pub(crate) index: Mutex<WalIndex>,
 }
 
 impl SqliteFiles {
-    /// Makes the files of a database that no node has open.
+    /// Creates the shared state for a database file that is used outside a node.
     pub(crate) fn new(main: DiskPath) -> Arc<Self> {
         Self::within(main, Arc::default())
     }
 
-    /// Makes the files of a database whose handles count in `budget`.
+    /// Creates the shared state for a database whose file handles are charged to `budget`.
     pub(crate) fn within(main: DiskPath, budget: Arc<Budget>) -> Arc<Self> {
         Arc::new(Self {
             main,
@@ -51,7 +51,7 @@ impl SqliteFiles {
         })
     }
 
-    /// Returns the database file. Closing any handle of it would let other processes in, so only the first call opens it.
+    /// Returns the database file. It is opened only once, because closing any handle would release the process's file lock.
     pub(crate) fn main_file(&self, mode: Mode) -> io::Result<Arc<CachedFile>> {
         self.open_once(&self.main_file, &self.main, mode)
     }
@@ -74,7 +74,7 @@ impl SqliteFiles {
 
     /// Makes a file for what SQLite cannot keep in memory, such as a large sort.
     ///
-    /// It lies beside the database's directory. `/tmp` is often in memory, and would count against the node's.
+    /// It lies beside the database's directory. `/tmp` is often in memory, and would count against the node's memory.
     pub(crate) fn temporary_file(&self) -> io::Result<DiskFile> {
         let named = std::env::var_os(TEMPORARY_VARIABLE).map(|it| self.main.with_path(it));
         let directory = named.filter(DiskPath::is_dir);
@@ -88,7 +88,7 @@ impl SqliteFiles {
 pub(crate) struct Locks {
     /// How many connections share each lock.
     sharers: [u32; FILE_LOCK.end],
-    /// A bit for each lock that one connection has alone.
+    /// A bit for each lock that is held exclusively.
     exclusive: u16,
 }
 

@@ -10,9 +10,9 @@ use crate::files::hash_file::opens_quickly;
 use crate::files::positions_journal;
 use crate::files::{WAL, is_marked, main_path};
 
-/// Bytes of SQLite's header up to the number of pages that it ends with.
+/// The length of SQLite's header up to and including its page count.
 const HEADER_BYTES: usize = 32;
-/// Where that number lies, big-endian.
+/// The offset of the big-endian page count in SQLite's header.
 const PAGES_AT: usize = 28;
 
 /// Returns the position that a database recorded, if it was closed after a complete checkpoint or has no files yet. Only
@@ -38,7 +38,7 @@ pub fn claimed_position(directory: &DiskPath, id: LocalId) -> Option<Position> {
     }
 }
 
-/// Pages that a database file says it has.
+/// Returns the page count from a database file's header.
 fn pages(mut main: DiskFile) -> Option<u64> {
     let mut header = [0; HEADER_BYTES];
     main.read_exact(&mut header).ok()?;

@@ -2,14 +2,14 @@
 
 use tidemark_protocol::PAGE_SIZE;
 
-/// Before the first frame.
+/// The size of the WAL header.
 pub(crate) const HEADER_BYTES: usize = 32;
-/// Before each page.
+/// The size of a frame's header.
 pub(crate) const FRAME_HEADER_BYTES: usize = 24;
 /// A page with its header.
 pub(crate) const FRAME_BYTES: usize = FRAME_HEADER_BYTES + PAGE_SIZE;
 
-/// Bytes of a WAL with so many frames.
+/// Returns the size in bytes of a WAL with `frames` frames.
 pub(crate) fn wal_bytes(frames: usize) -> usize {
     HEADER_BYTES + frames * FRAME_BYTES
 }

@@ -1,17 +1,17 @@
 //! The index of a WAL, which all connections of a database share in memory.
 //!
 //! SQLite uses it in regions of 32 KiB, and that of a short WAL is nearly all zeros. So while no connection has it mapped, only the
-//! other words are kept. The next connection finds it as the last one left it, and need not recover the WAL.
+//! non-zero words are kept. The next connection finds it as the last one left it, and need not recover the WAL.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// An index with more words that are not zero stays as it is.
+/// An unused index is compacted only if it has at most this many non-zero words.
 const PACKED_WORDS_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct WalIndex {
     regions: Vec<Box<[AtomicU64]>>,
-    /// The words of the first region that are not zero, with their places, while there is no region.
+    /// The compact form of an unused index: the offset and value of each non-zero word of its one region.
     packed: Vec<(usize, u64)>,
     connections: usize,
 }

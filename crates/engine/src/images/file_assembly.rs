@@ -1,6 +1,6 @@
 //! Brings a copy to a peer's state, from the pages that the peer sends and the pages of the old copy.
 //!
-//! The peer gets the hash of each page that is here, and sends the pages that differ. [`receiver`] has the steps.
+//! The peer gets the hash of each local page, and sends the pages that differ. [`receiver`] has the steps.
 
 mod partial_file;
 mod receiver;
@@ -19,7 +19,7 @@ use crate::error::{EngineError, RebuildError};
 use crate::files::hash::page_hash;
 use crate::read::snapshot::Snapshot;
 
-/// Most pages of an image, 256 GiB. Each takes eight bytes of memory meanwhile.
+/// The maximum page count of an image, 256 GiB. Each page takes eight bytes of memory during the transfer.
 const PAGES_MAX: u32 = 1 << 26;
 
 /// Why a [`PageSource`] cannot read a page.
@@ -36,12 +36,12 @@ impl PageSource for Snapshot {
     }
 }
 
-/// The pages that need not be sent. By default there are none.
+/// The pages of the old local copy, which the peer need not send if they are unchanged. Empty by default.
 #[derive(Debug, Default)]
 pub struct OldPages {
     source: Option<Box<dyn PageSource>>,
     hashes: Arc<Vec<u64>>,
-    /// The position and the schema's pages of a copy that may take a delta.
+    /// The copy's position and schema pages, if it is intact and so can be updated in place by a delta.
     sound: Option<(Position, Vec<PageNo>)>,
 }
 
@@ -109,7 +109,7 @@ pub enum AssemblyError {
 }
 
 impl AssemblyError {
-    /// Whether the peer broke the protocol. Otherwise the files here are to blame.
+    /// Whether the peer violated the protocol. Otherwise the error comes from the local files.
     pub fn blames_the_peer(&self) -> bool {
         matches!(
             self,

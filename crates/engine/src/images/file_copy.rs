@@ -12,7 +12,7 @@ use crate::database::Database;
 use crate::ffi::{STEP_BYTES, begin_write_back, end_write_back};
 use crate::files::hash::{LOCK_PAGE, page_hash};
 
-/// At most this many bytes are on their way to the disk. A sync of the log waits for no more.
+/// The most bytes queued for writeback at once. This limits how long a sync of the Raft log waits.
 const QUEUED_BYTES_MAX: usize = 4 * STEP_BYTES;
 
 impl Database {

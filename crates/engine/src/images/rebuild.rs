@@ -82,7 +82,7 @@ impl Rebuild {
         self.checksum.0 ^= *hash ^ new;
         *hash = new;
         self.unsynced += PAGE_SIZE;
-        // The log on the same disk never waits for more than these.
+        // Sync in small steps, so that a sync of the Raft log on the same disk never waits behind much data.
         if self.unsynced >= STEP_BYTES {
             self.unsynced = 0;
             self.file.sync_data().map_err(at("sync", &self.path))?;
@@ -95,7 +95,7 @@ impl Rebuild {
         &self.hashes
     }
 
-    /// Verifies the content and makes it durable beside the old, which may still be open.
+    /// Verifies and syncs the new file. The old database may still be open.
     pub fn prepare(mut self) -> Result<Prepared, RebuildError> {
         let computed = self.checksum;
         if computed != self.target.checksum {
@@ -117,7 +117,7 @@ impl Rebuild {
         })
     }
 
-    /// Verifies the content and puts it in place of the old. The database must be closed.
+    /// Verifies the new file and replaces the old one with it. The database must be closed.
     pub fn install(self) -> Result<(), RebuildError> {
         self.prepare()?.install()
     }
@@ -131,26 +131,26 @@ impl Drop for Rebuild {
     }
 }
 
-/// A verified, durable database file that waits to take the place of the old one. It costs no open file.
-/// Dropped without [`Prepared::install`] it leaves the old files as they were.
+/// A verified, durable database file that waits to take the place of the old one. It holds no file handle. Dropped without
+/// [`Prepared::install`] it leaves the old files as they were.
 #[derive(Debug)]
 pub struct Prepared {
     directory: DiskPath,
     path: DiskPath,
     id: LocalId,
     target: Position,
-    /// Of its pages, if it was written here.
+    /// The hashes of the file's pages, if known.
     hashes: Option<PageHashes>,
     is_installed: bool,
 }
 
 impl Prepared {
-    /// Where a file has to lie that is to take the place of the one in `directory`.
+    /// Returns the path for a new file that will replace the database file in `directory`.
     pub fn path_in(directory: &DiskPath) -> DiskPath {
         directory.join(MAIN_NEW)
     }
 
-    /// A file at [`Prepared::path_in`] that another has made: verified against `target`, and synced.
+    /// Adopts a file at [`Prepared::path_in`] that the caller has written, verified against `target`, and synced.
     pub fn verified(
         directory: &DiskPath,
         id: LocalId,
@@ -182,12 +182,12 @@ impl Prepared {
         Ok(prepared)
     }
 
-    /// The state it holds.
+    /// Returns the position of the new file's content.
     pub fn position(&self) -> Position {
         self.target
     }
 
-    /// Puts it in place of the old. The database must be closed.
+    /// Replaces the old database file with the new one. The database must be closed.
     pub fn install(mut self) -> Result<(), RebuildError> {
         let _claim = OpenDirectory::claim(&self.directory).ok_or_else(|| RebuildError::Open {
             directory: self.directory.clone(),
@@ -217,7 +217,7 @@ impl Drop for Prepared {
     }
 }
 
-/// A directory that is new must outlive a crash as its file does.
+/// Syncs the parent directory, so that a newly created `directory` survives a crash.
 fn keep_directory(directory: &DiskPath) -> Result<(), RebuildError> {
     if let Some(parent) = directory.parent() {
         files::sync_directory(&parent)?;
@@ -227,7 +227,7 @@ fn keep_directory(directory: &DiskPath) -> Result<(), RebuildError> {
 
 fn discard(path: &DiskPath) {
     if let Err(error) = if_there(path.remove_file()) {
-        // The next open removes it.
+        // Only warn: the next open of the database removes the file.
         tracing::warn!(path = %path.display(), %error, "left an unfinished rebuild");
     }
 }

@@ -1,4 +1,4 @@
-//! Lets the user of an owner refuse a transaction by its size, after it has run and before it has a record.
+//! A hook that can refuse a transaction by its size, after it has run and before its record is built.
 
 use std::fmt::Debug;
 
@@ -7,15 +7,15 @@ use tidemark_protocol::Failure;
 /// What a transaction does to the size of its database.
 #[derive(Clone, Copy, Debug)]
 pub struct Growth {
-    /// The bytes of the pages that it writes.
+    /// The bytes of the pages that the transaction writes.
     pub bytes: usize,
     pub pages_before: u32,
     pub pages_after: u32,
-    /// It brings back a past state.
+    /// Whether the transaction restores a past state.
     pub is_restore: bool,
 }
 
-/// Decides on each transaction that an owner executes.
+/// Accepts or refuses each transaction that the owner connection executes.
 pub trait Admission: Debug + Send + Sync {
     /// A transaction that is refused has no effect.
     fn admit(&self, growth: Growth) -> Result<(), Failure>;

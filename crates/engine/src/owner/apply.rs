@@ -42,7 +42,7 @@ impl Owner {
         }
     }
 
-    /// Drops all transactions that await acknowledgement.
+    /// Drops all pending transactions.
     pub fn discard(&mut self) -> Result<(), EngineError> {
         self.check_poison()?;
         self.roll_back_open()?;
@@ -134,7 +134,7 @@ impl Owner {
     pub fn replay(&mut self, transaction: &Transaction) -> Result<Option<Position>, EngineError> {
         self.check_poison()?;
         self.roll_back_open()?;
-        // Marked files never get a position, and a few pages of a larger state would keep them from opening.
+        // Skip files marked as damaged: they never get a position, and a few pages of a larger state would make them unopenable.
         let is_foreign = transaction.header().database != self.shared.id;
         if self.acknowledged.is_some() || self.is_marked || is_foreign {
             return Ok(self.acknowledged);
@@ -170,7 +170,7 @@ impl Owner {
         self.write(Some(position), &[], &[])
     }
 
-    /// Shows the transactions to listeners, and then to readers.
+    /// Notifies listeners of the transactions, and then makes them visible to readers.
     fn publish(
         &mut self,
         next: Position,
@@ -182,7 +182,7 @@ impl Owner {
         let Some(listeners) = shared.listening() else {
             return self.keep_or_write(next, transactions, changes);
         };
-        // Without a batch the listeners see a jump. A delta stands for many transactions, so it is one.
+        // A catch-up delta merges many transactions, so listeners get no batch for it, only the new position.
         if !transactions.iter().any(is_delta) {
             match self.batch(transactions).map(Arc::new) {
                 Ok(batch) => listeners.iter().for_each(|it| it.applying(&batch)),
@@ -195,7 +195,7 @@ impl Owner {
         applied
     }
 
-    /// Makes the transactions' pages dirty ones if there is room. Otherwise it writes them.
+    /// Keeps the transactions' pages in memory as dirty pages if the budget allows, and otherwise writes them to the WAL.
     fn keep_or_write(
         &mut self,
         next: Position,
@@ -234,7 +234,7 @@ impl Owner {
         transactions: &[Transaction],
         changes: &[Change],
     ) -> Result<(), EngineError> {
-        // The transactions may have left the overlay already.
+        // A failure must poison the owner, because the transactions may have been removed from the overlay already.
         self.connect().map_err(|error| self.poison(error))?;
         self.shared.known.advance(changes);
         let before = std::mem::replace(&mut self.written, self.shared.known.version());
@@ -262,7 +262,7 @@ impl Owner {
     }
 }
 
-/// Whether a record is an [`crate::Image::Delta`], which nobody has proposed.
+/// Whether a record is an [`crate::Image::Delta`]. It never went through Raft, so it has no proposal time.
 fn is_delta(transaction: &Transaction) -> bool {
     transaction.header().proposed_at_ms == 0
 }

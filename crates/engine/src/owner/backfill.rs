@@ -1,4 +1,4 @@
-//! The owner's side of a backfill: see [`crate::owner::copier`].
+//! Starts and finishes background checkpoints: see [`crate::owner::copier`].
 
 use super::Owner;
 use crate::error::EngineError;
@@ -10,7 +10,7 @@ use crate::owner::copier::{Copied, Copier};
 pub(super) struct BackfillState {
     /// An upper bound on the frames of this generation of the WAL that the database file has.
     pub(super) copied: u32,
-    /// The end of the WAL when the running copier began.
+    /// The end of the WAL when the running background checkpoint began.
     began: Option<WalKey>,
 }
 
@@ -41,19 +41,19 @@ impl Owner {
         if !is_free || self.frames_to_copy() == 0 || !self.may_copy() {
             return None;
         }
-        // The owner's own checkpoint tries again, and reports the failure.
+        // Ignore a failure: the owner's own checkpoint retries this, and reports it.
         let hashes = self.hash_file.before_copy(self.wal_key).ok()?;
         self.backfill.began = Some(self.wal_key);
         Some(Copier::new(self.shared.clone(), hashes))
     }
 
-    /// Takes the result of a copier, and returns whether it copied every frame. It has not if readers needed the database file
-    /// unchanged, or if it could not begin.
+    /// Records a background checkpoint's result. Returns whether it copied every frame, which fails if readers still needed the old
+    /// pages or it could not start.
     pub fn copied(&mut self, copied: Copied) -> Result<bool, EngineError> {
         let began = self.backfill.began.take();
         let counts = match copied.0 {
             Ok(counts) => counts,
-            // No write failed: the copier stopped before the page.
+            // No need to poison the owner: no write failed, and the copier stopped before the damaged page.
             Err(error @ EngineError::Damaged { .. }) => return Err(error),
             Err(error) => return Err(self.poison(error)),
         };
@@ -66,7 +66,7 @@ impl Owner {
         };
         self.backfill.copied = counts.copied;
         if self.frames_to_copy() == 0 {
-            // The next write starts the WAL over, even without a checkpoint.
+            // Store the hashes now, because the next write restarts the WAL even without a checkpoint.
             self.store_hashes();
         }
         Ok(counts.copied == counts.frames)

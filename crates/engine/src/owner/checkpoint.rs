@@ -29,9 +29,9 @@ pub enum CheckpointMode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CheckpointReport {
     pub wal_frames: u32,
-    /// Frames of them that are in the database file now.
+    /// How many of the WAL's frames are now in the database file.
     pub backfilled: u32,
-    /// Whether readers kept it from doing all that the mode asks for.
+    /// Whether the checkpoint did less than its mode asks for, for example because of readers.
     pub busy: bool,
     /// The position that is now durable in the database file; `None` when it was not complete.
     pub durable: Option<Position>,
@@ -88,7 +88,7 @@ impl Owner {
         };
         fail_point!("engine-after-checkpoint");
         if !self.wal_key.is_within(key) {
-            // The WAL was cut.
+            // The WAL was truncated, so no reader needs the older hashes.
             self.shared.known.forget_before(self.shared.known.version());
         }
         self.wal_key = key;
@@ -115,13 +115,13 @@ impl Owner {
         })
     }
 
-    /// A replay leaves a mix of states until it ends. SQLite may not open that from the database file alone.
+    /// Whether a checkpoint may run: it needs disk space, and no unfinished replay, whose mix of states SQLite may not open.
     pub(super) fn may_copy(&self) -> bool {
         self.acknowledged.is_some() && self.take_room_to_copy()
     }
 
-    /// Takes the space by which a checkpoint makes the database file grow, because one that fails leaves the file between two
-    /// states. Without that space the pages stay in the WAL.
+    /// Preallocates the database file's growth, because a failed checkpoint leaves the file between two states. Returns false if the
+    /// disk lacks the space; the pages then stay in the WAL.
     fn take_room_to_copy(&self) -> bool {
         let take = || -> io::Result<bool> {
             let wanted = u64::from(self.shared.known.read().newest.page_count()) * PAGE_SIZE as u64;
@@ -136,14 +136,14 @@ impl Owner {
             if self.shared.path.space()?.free < growth + SPARED_BYTES {
                 return Ok(false);
             }
-            // Other databases checkpoint at the same time.
+            // Allocate now, or concurrent checkpoints of other databases could use up the free space.
             file.try_allocate(wanted).map(|_| true)
         };
-        // The checkpoint meets any other error again, and reports it.
+        // Proceed if the disk is failing: the checkpoint hits the same error, and reports it.
         take().unwrap_or_else(|error| is_disk_broken(&error))
     }
 
-    /// Call it when the database file has all frames, and is synced.
+    /// Updates the hash file. Call this when the database file has all WAL frames and is synced.
     pub(super) fn store_hashes(&mut self) {
         if self.acknowledged.is_some() && !self.shared.is_damaged() {
             self.hash_file.after_copy(&self.shared.known, self.written);

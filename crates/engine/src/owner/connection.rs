@@ -12,7 +12,7 @@ use crate::error::EngineError;
 use crate::ffi::{Code, Connection, VirtualWal};
 use crate::sql::{Sql, engine_error};
 
-/// Gives the connection to code that has called [`Owner::connect`].
+/// The owner's SQL connection, if open. Dereferencing it panics unless [`Owner::connect`] was called.
 #[derive(Debug, Default)]
 pub(super) struct OwnerConnection {
     sql: Option<Box<Sql>>,
@@ -24,7 +24,7 @@ pub(super) struct OwnerConnection {
 struct Pulse(Arc<dyn Fn() + Send + Sync>);
 
 impl OwnerConnection {
-    /// Whether a transaction, or a setting of one, is left on the connection.
+    /// Whether the connection still has an open transaction, or a setting that one changed.
     pub(super) fn is_in_use(&self) -> bool {
         self.sql.as_ref().is_some_and(|sql| !sql.is_at_rest())
     }
@@ -96,8 +96,8 @@ impl Owner {
                 return Err(engine_error(&connection, code, "open"));
             }
         }
-        // The connection has cached page 1. In the middle of an apply that lacks the transactions which have left the overlay, and
-        // SQLite does not notice the frames that are then written past it.
+        // The new connection has cached page 1, which may be stale: during an apply, transactions have left the overlay but are not
+        // yet in the WAL, and SQLite does not notice frames that bypass its pager.
         self.lock()?.invalidate();
         self.use_connection(connection);
         Ok(())

@@ -38,7 +38,7 @@ use crate::files::hash_file::UnsyncedHeader;
 use crate::state::known_hashes::KnownHashes;
 use crate::state::shared::Shared;
 
-/// Copies what the WAL holds to the database file while the owner goes on.
+/// A background checkpoint: copies WAL frames to the database file while the owner keeps writing.
 #[derive(Debug)]
 pub struct Copier {
     shared: Arc<Shared>,
@@ -49,11 +49,11 @@ pub struct Copier {
 #[derive(Debug)]
 pub struct Copied(pub(crate) Result<Option<Counts>, EngineError>);
 
-/// Frames of the WAL as a copier found it.
+/// The WAL's frame counts after a background checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Counts {
     pub(crate) frames: u32,
-    /// Those that the database file has.
+    /// How many frames are in the database file.
     pub(crate) copied: u32,
 }
 
@@ -68,7 +68,7 @@ impl Copier {
         Copied(copied.unwrap_or_else(|_| Err(self.shared.poisoned("a panic beside the owner"))))
     }
 
-    /// Returns `None` if it could not begin. Nothing has changed then.
+    /// Runs the checkpoint. Returns `None` if it could not start, in which case nothing has changed.
     fn copy(&self) -> Result<Option<Counts>, EngineError> {
         let wal = Arc::new(Mutex::new(CopierWal {
             inner: None,

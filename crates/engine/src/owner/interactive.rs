@@ -1,7 +1,7 @@
 //! Interactive transactions, which stay open from one call to the next.
 //!
 //! ```text
-//! begin -> go_on, go_on, … -> finish or give_up
+//! begin -> run_in_transaction, … -> commit_transaction or roll_back
 //! ```
 //!
 //! The transaction runs on the owner's connection, so nothing else is written meanwhile. Its changes stay in SQLite's cache and
@@ -28,7 +28,7 @@ pub(super) struct Interactive {
 }
 
 impl Owner {
-    /// Begins an interactive transaction on the tip.
+    /// Begins an interactive transaction on the newest state, including pending transactions.
     pub fn begin(&mut self, control: &Control) -> Result<(), ExecuteError> {
         self.roll_back_open()?;
         let base = self.ready_to_write()?;

@@ -14,7 +14,7 @@ use super::Owner;
 use crate::error::EngineError;
 
 impl Owner {
-    /// Closes the database to writes if the owner's fields contradict each other. The files are not in doubt.
+    /// Closes the database to writes if the owner's fields contradict each other. The files remain valid.
     pub(super) fn check(&mut self) -> Result<(), EngineError> {
         debug_assert!(
             (self.shared.position()).is_none_or(|seen| Some(seen) == self.acknowledged),

@@ -22,7 +22,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const STRIDE_PAGES: u32 = 1024;
 
 pub(super) enum Hashed {
-    /// There is a file if the hashes came from it.
+    /// All page hashes, their WAL snapshot, and the hash file if they were loaded from it.
     All(PageHashes, WalKey, Option<HashFile>),
     /// The last commit claims more pages than the files can hold.
     Absent { pages: u32, present: u32 },
@@ -70,14 +70,14 @@ fn hash_snapshot(shared: &Shared, inner: &mut InnerWal) -> Result<Hashed, Code> 
     Ok(Hashed::All(hashes, key, None))
 }
 
-/// Returns the stored hashes with those of the WAL's pages, if together they are a known position.
+/// Loads the stored hashes and updates them from the WAL's pages. Returns `None` unless they match a known position.
 fn stored_hashes(
     shared: &Shared,
     inner: &mut InnerWal,
     pages: u32,
 ) -> Option<(HashFile, PageHashes)> {
     let (file, mut hashes) = HashFile::load(&shared.path, inner.key())?;
-    // SQLite has cached page 1 already, unchecked.
+    // Always rehash page 1, because SQLite has already cached it unchecked.
     let mut to_read = BTreeSet::from([1]);
     let wal = shared.path.join(WAL).open().ok()?;
     for frames_before in 0..inner.key().frames() as usize {
@@ -86,7 +86,7 @@ fn stored_hashes(
             .ok()?;
         to_read.insert(u32::from_be_bytes(page));
     }
-    // These are in the WAL too, unless the database file was cut or extended.
+    // Also hash pages beyond the stored hashes or the file. They are in the WAL, unless the file was truncated or extended.
     let common = hashes.page_count().min(inner.file_pages().ok()?);
     to_read.extend((common..pages).map(|before| before + 1));
     hashes.resize(pages);
@@ -121,7 +121,7 @@ pub(super) fn identify(
             )
         }
     };
-    // A database can return to an earlier content. The later position then counts.
+    // Search from the newest entry: a database can return to earlier content, and the later position wins.
     let position = entries
         .into_iter()
         .rev()

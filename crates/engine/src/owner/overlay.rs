@@ -36,9 +36,9 @@ use crate::state::known_hashes::{KnownHashes, Version};
 /// A frame number with this bit names a page in the overlay. Without it, it is the number of a page in the files. SQLite thus
 /// never reads the database file itself, and each page can be compared with its known hash.
 const OVERLAY: u32 = 1 << 31;
-/// With this bit too, the rest is an index into the running transaction. Without it, the rest is a page number.
+/// Set with `OVERLAY` if the frame number's other bits index the running transaction, instead of being a page number.
 const CURRENT: u32 = 1 << 30;
-/// Largest page number that fits beside the bits.
+/// The largest page number that fits below the two flag bits.
 const PAGE_MAX: u32 = CURRENT - 1;
 
 /// Bytes of pages in the largest record, leaving room for the recorded answer.
@@ -46,7 +46,7 @@ pub(crate) const PAGES_BYTES_MAX: usize = RECORD_BYTES_MAX - ANSWER_BYTES_MAX;
 /// Bytes of a transaction that are kept in memory.
 const IN_MEMORY_MAX: usize = if cfg!(test) { 1 << 20 } else { 32 << 20 };
 
-/// Memory is reserved in whole portions, so small transactions do not touch the budget.
+/// Memory is reserved in multiples of this, so small transactions do not touch the budget.
 const PORTION: usize = 1 << 20;
 
 /// Superseded images are not dropped until there are this many.
@@ -65,15 +65,15 @@ struct Place {
 pub(crate) struct Overlay {
     /// Where large transactions are kept.
     directory: DiskPath,
-    /// Bytes of pages that a record may have.
+    /// The limit on a transaction record's page bytes.
     pages_bytes_max: usize,
     inner: Option<InnerWal>,
     /// `None` until the files were hashed.
     known: Option<Arc<KnownHashes>>,
     dirty: DirtyPages,
-    /// Transactions that await acknowledgement, oldest first.
+    /// Transactions that were executed but not yet applied, oldest first.
     pending: VecDeque<Transaction>,
-    /// Serial number of the first of them.
+    /// The serial number of the first pending transaction.
     first_serial: u64,
     latest: HashMap<PageNo, Place>,
     /// Bytes of `pending`.
@@ -90,7 +90,7 @@ pub(crate) struct Overlay {
     sealed: Option<(TransactionBuilder, u32)>,
     /// The connection's page cache is outdated.
     stale: bool,
-    /// Bytes at which a transaction was refused.
+    /// The size at which the last transaction was refused as too large.
     too_large: Option<usize>,
 }
 
@@ -118,10 +118,10 @@ impl Overlay {
         }
     }
 
-    /// Compares each page that it reads from now on with these hashes.
+    /// Verifies every page that is read from now on against these hashes.
     pub(crate) fn compare_with(&mut self, known: Arc<KnownHashes>) {
         self.known = Some(known);
-        // The cached pages were not compared.
+        // Drop SQLite's page cache, whose pages were not verified.
         self.stale = true;
     }
 
@@ -163,7 +163,7 @@ impl Overlay {
         self.sealed.take()
     }
 
-    /// Returns the database's page count after the sealed transaction.
+    /// Returns the page count after the transaction that SQLite has just committed.
     pub(crate) fn sealed_pages(&self) -> Option<u32> {
         self.sealed.as_ref().map(|(_, pages_after)| *pages_after)
     }
@@ -178,7 +178,7 @@ impl Overlay {
         self.bytes
     }
 
-    /// Transactions that await acknowledgement, oldest first.
+    /// Returns the transactions that were executed but not yet applied, oldest first.
     pub(crate) fn pending(&self) -> &VecDeque<Transaction> {
         &self.pending
     }
@@ -186,11 +186,11 @@ impl Overlay {
     /// Makes SQLite drop its page cache when the next transaction begins.
     pub(crate) fn invalidate(&mut self) {
         self.stale = true;
-        // A sealed transaction may have been dropped.
+        // The caller may have dropped a transaction that SQLite committed, so release its memory.
         self.release_memory();
     }
 
-    /// Adds the record of the sealed transaction to the pending ones.
+    /// Adds the record of the transaction that SQLite has just committed to the pending ones.
     pub(crate) fn push(&mut self, transaction: Transaction) {
         let serial = self.first_serial + self.pending.len() as u64;
         for (index, (page, _)) in transaction.pages().enumerate() {
@@ -218,7 +218,7 @@ impl Overlay {
             return;
         }
         let newest: HashSet<usize> = self.written.values().copied().collect();
-        // Without room for that, the superseded images stay.
+        // If compacting fails, for example on a full disk, keep the superseded images.
         if current.retain(|index| newest.contains(&index)).is_err() {
             return;
         }
@@ -230,7 +230,7 @@ impl Overlay {
         self.hidden.resize(current.image_count(), None);
     }
 
-    /// Drops everything that awaits acknowledgement.
+    /// Drops all pending transactions.
     pub(crate) fn discard(&mut self) {
         self.first_serial += self.pending.len() as u64;
         self.pending.clear();
@@ -255,7 +255,7 @@ impl Overlay {
         applied
     }
 
-    /// Adds the transactions' pages to the dirty ones, and returns these. Returns `None` if they have to be written.
+    /// Adds the transactions' pages to the dirty pages, and returns all of these. `None` means they must go to the WAL.
     pub(crate) fn keep(
         &mut self,
         transactions: &[Transaction],
@@ -316,7 +316,7 @@ impl Overlay {
         bytes <= IN_MEMORY_MAX && (more == 0 || self.memory.try_grow(more))
     }
 
-    /// Gives back what was reserved for transactions that have left the overlay, or its memory.
+    /// Releases the memory reserved for transactions that have left the overlay, or were spilled to a file.
     fn release_memory(&mut self) {
         let running = self.sealed.as_ref().map(|(pages, _)| pages);
         let running = running.or(self.current.as_ref());

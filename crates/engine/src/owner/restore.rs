@@ -96,14 +96,14 @@ impl Owner {
         Ok(Some(transaction))
     }
 
-    /// The schema's version at the tip, as page 1 has it.
+    /// Returns the schema version from the newest page 1, including pending transactions.
     fn schema_version(&mut self) -> Result<[u8; 4], EngineError> {
         let version = |image: &[u8; PAGE_SIZE]| -> [u8; 4] {
             image[SCHEMA_VERSION].try_into().expect("four bytes")
         };
         let pending = {
             let wal = self.lock()?;
-            // A record's pages ascend.
+            // A record's pages are sorted, so page 1 can only be its first.
             let mut newest = wal.pending().iter().rev().filter(|t| t.page_count() > 0);
             let first = newest.find(|transaction| transaction.page(0).0 == FIRST);
             first.map(|transaction| version(transaction.page(0).1))

@@ -36,12 +36,12 @@ use crate::files::sql_file::SqlFile;
 use crate::sql::run_control::Control;
 use crate::sql::{RunError, Texts, engine_error};
 
-/// What every row of the schema in a dump begins with. A look for it costs little.
+/// The prefix of a dump's inserts into the schema table. Searching for it is cheap.
 const ROW: &str = "INSERT INTO sqlite_";
 
-/// How a dump says that there is a table of AUTOINCREMENT's numbers.
+/// The statement with which a dump creates `sqlite_sequence`, the table of AUTOINCREMENT counters.
 const NUMBERS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)";
-/// SQLite makes that table with the first one that has such numbers, and keeps it.
+/// Creates `sqlite_sequence` indirectly: SQLite adds it with the first AUTOINCREMENT table, and never drops it.
 const MAKE_NUMBERS: [&CStr; 2] = [
     c"CREATE TABLE \"tidemark: numbers\"(n INTEGER PRIMARY KEY AUTOINCREMENT)",
     c"DROP TABLE \"tidemark: numbers\"",
@@ -50,10 +50,10 @@ const MAKE_NUMBERS: [&CStr; 2] = [
 /// A statement that does nothing: SQLite ignores a PRAGMA that it does not know.
 const NOTHING: &str = "PRAGMA none";
 
-/// Characters of a failed statement that are shown.
+/// How many characters of a failed statement the error message shows.
 const SHOWN_MAX: usize = 80;
 
-/// What a request brings.
+/// The SQL of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Input<'s> {
     Statements(&'s [Statement]),
@@ -73,9 +73,9 @@ impl<'s> Input<'s> {
 #[derive(Debug)]
 pub(super) struct Script<'s> {
     rules: Rules,
-    /// As they came.
+    /// The original SQL.
     given: Input<'s>,
-    /// What is run instead, if rows of the schema were taken out.
+    /// The SQL to run instead, if inserts into the schema table were removed.
     without: Option<Without>,
     tables: Vec<VirtualTable>,
     has_numbers: bool,
@@ -106,8 +106,7 @@ impl<'s> Script<'s> {
         Ok(script)
     }
 
-    /// Takes the rows of the schema out of a text: a statement that does nothing is left of each, so that every other
-    /// statement keeps its place and number.
+    /// Replaces the schema inserts in one SQL string with no-ops, so that all other statements keep their offset and index.
     fn take_rows(&mut self, index: usize, sql: &str) -> io::Result<()> {
         let mut rows: Vec<Range<usize>> = Vec::new();
         let earlier = self.given.texts().take(index);
@@ -161,7 +160,7 @@ impl<'s> Script<'s> {
         }
     }
 
-    /// Makes the table of AUTOINCREMENT's numbers if the file says that there is one. To be called before anything runs.
+    /// Creates `sqlite_sequence` if the dump does. Call this before running any statement.
     pub(super) fn make_numbers(
         &self,
         connection: &Connection,
@@ -182,7 +181,7 @@ impl<'s> Script<'s> {
         Ok(())
     }
 
-    /// Makes the virtual tables whose rows were taken out of the text. To be called when everything else has run.
+    /// Creates the virtual tables whose schema inserts were removed. Call this after all other statements have run.
     pub(super) fn make_tables(
         &self,
         connection: &Connection,
@@ -202,7 +201,7 @@ impl<'s> Script<'s> {
         made
     }
 
-    /// Says of a failed statement where it is, if it is one of a file.
+    /// Adds the failed statement's number, line and beginning to a script's error message.
     pub(super) fn place(&self, mut error: RunError) -> RunError {
         if let RunError::Sql(error) = &mut error
             && self.rules == Rules::Script
@@ -225,9 +224,9 @@ impl<'s> Script<'s> {
     }
 }
 
-/// Name and statement of the virtual table whose row in the schema a statement makes, in the one form that dumps have.
+/// Parses a dump's schema insert for a virtual table. Returns the table's name and its CREATE statement.
 fn row_of_virtual_table(statement: &str) -> Option<(String, String)> {
-    /// Nothing stands for anything.
+    /// The expected tokens. An empty string matches any token.
     const FORM: [&str; 26] = [
         "INSERT", "INTO", "", "(", "type", ",", "name", ",", "tbl_name", ",", "rootpage", ",",
         "sql", ")", "VALUES", "(", "'table'", ",", "", ",", "", ",", "0", ",", "", ")",

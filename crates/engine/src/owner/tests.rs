@@ -108,8 +108,8 @@ fn a_panic_in_a_callback_is_an_error() {
     drop((database, owner));
 }
 
-/// SQLite's readers take the write lock for a moment when they saw half of a new header. At stake: a node that ends because
-/// its database could not be written.
+/// SQLite's readers briefly take the write lock after they read a half-written header. That must not fail an apply, which would stop
+/// the node.
 #[test]
 fn applying_waits_for_a_reader_of_the_header() {
     let scenario = fail::FailScenario::setup();

@@ -1,4 +1,4 @@
-//! Shows a state that has no database file, such as a past one.
+//! Lets readers query a state that has no database file, such as a past one.
 //!
 //! The database's files hold the empty state. Its readers take every page from the view instead, and report the view's
 //! position. The owner and [`crate::Snapshot`] see the files as they are.

@@ -25,7 +25,7 @@ const SAVEPOINTS_MAX: usize = 1000;
 
 #[derive(Debug)]
 pub struct Pinned {
-    /// Only `drop` takes it.
+    /// `None` only during drop.
     reader: Option<Reader>,
     database: Arc<Database>,
     has_answered: bool,
@@ -66,7 +66,7 @@ impl Pinned {
         self.has_answered
     }
 
-    /// The statements that set savepoints, released them or went back to them, in their order.
+    /// Returns the SAVEPOINT, RELEASE and ROLLBACK TO statements so far, in order.
     pub fn savepoints(&self) -> &[Statement] {
         &self.savepoints
     }
@@ -107,7 +107,7 @@ impl Pinned {
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(ReadError::NotReadOnly { statement: 0 });
         }
-        // SQLite can report an interruption after such a statement has taken effect, and the caller would then repeat it.
+        // Do not interrupt savepoint statements: SQLite may report that after they took effect, and the caller would retry.
         let patient;
         let (permit, control) = if statements.iter().all(is_about_savepoint) {
             patient = Control::until(Instant::now() + DEADLINE_MAX);
@@ -137,7 +137,7 @@ impl Pinned {
     }
 }
 
-/// Whether the text is one statement that sets a savepoint, releases one or goes back to one.
+/// Whether the SQL is a single SAVEPOINT, RELEASE or ROLLBACK statement.
 fn is_about_savepoint(statement: &Statement) -> bool {
     let mut tokens = tokens(&statement.sql);
     let verb = tokens.next();

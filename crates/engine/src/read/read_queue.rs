@@ -1,9 +1,9 @@
 //! Queues the reads that take too long for the thread that received them.
 //!
-//! Such a read needs a permit to run on a SQL thread. There are two kinds of permits, so that endless reads do not keep out
-//! those that take a few milliseconds:
+//! Such a read needs a permit to run on a SQL thread. There are two kinds of permits, so that long reads do not starve those that
+//! take a few milliseconds:
 //!
-//! 1. With a *lasting* permit, a read runs until it ends, by [turns](super::turns). Usually one is free.
+//! 1. With a *lasting* permit, a read runs until it ends, sharing the CPU in [turns](super::turns). Usually one is free.
 //! 2. If none is free, a *brief* permit lets the read run for [`BRIEF`], which is enough for most. A read is not tried this way
 //!    if one of SQLite's steps may take longer, because a step cannot be interrupted.
 //! 3. A read that has not finished then waits for a lasting permit and starts over.
@@ -11,7 +11,7 @@
 //! A database has one permit fewer than readers. The last reader serves the reads that run on the thread that received them.
 //! The whole node has fewer permits than SQL threads, because writes need those too.
 //!
-//! When the node has few places for requests left, a read that would wait for others of its own database is refused.
+//! When the node is near its limit of concurrent requests, a read that would wait for others of its own database is refused.
 //!
 //! If the caller drops the future, the read stops, even in the middle of a statement.
 
@@ -32,9 +32,9 @@ use crate::error::ReadError;
 
 /// How long a read may run with a brief permit.
 const BRIEF: Duration = Duration::from_millis(100);
-/// It runs on until it has had this much processor time. On a busy machine, a short read would otherwise count as long.
+/// A read with a brief permit gets at least this much CPU time. On a busy machine, it would otherwise count as long.
 const WORK_MIN: Duration = Duration::from_millis(40);
-/// It never runs longer than this, even if it only waits for the disk.
+/// The hard time limit for a read with a brief permit, even if it only waits for the disk.
 const BRIEF_MAX: Duration = Duration::from_secs(1);
 /// One in this many readers of a database serves brief permits.
 const READERS_PER_BRIEF: usize = 4;
@@ -51,30 +51,30 @@ pub(crate) struct ReadQueue {
 pub struct ReadPermit {
     /// The read is stopped at this time.
     pub(crate) until: Instant,
-    /// If the read runs out of time, it starts over with a lasting permit.
+    /// Whether the permit is only for a short run. A read that exceeds it starts over with a permit for long reads.
     pub(crate) is_brief: bool,
     pub(crate) cancellation: Cancellation,
-    /// A read with a brief permit takes no turns.
+    /// Shares the CPU with other long statements. `None` for a brief permit, whose read never pauses.
     pub(crate) turns: Option<Turns>,
     _slots: Slots,
 }
 
-/// Says whether a read must stop before its deadline.
+/// Decides whether a read must stop before its deadline.
 #[derive(Clone, Debug)]
 pub(crate) struct Cancellation {
     /// Becomes true when the caller stops waiting for the read.
     caller_gone: Arc<AtomicBool>,
-    /// A brief read stops once both the clock and its thread's processor time have reached these values.
+    /// A brief read stops once both the clock and its thread's CPU time have reached these values.
     brief_until: Option<(Instant, Option<Duration>)>,
 }
 
 impl Cancellation {
-    /// To be called on the thread that runs the read.
+    /// Whether the read must stop now. Call this on the thread that runs the read.
     pub(crate) fn is_due(&mut self) -> bool {
         if let Some((at, worked)) = &mut self.brief_until
             && Instant::now() >= *at
         {
-            // Reading the processor time is a system call, so the next look comes only when the work can be done.
+            // Reading the CPU time is a system call, so check again only when the remaining time can have been used.
             match worked.zip(thread_time()) {
                 Some((enough, done)) if done < enough => *at = Instant::now() + (enough - done),
                 _ => return true,
@@ -84,7 +84,7 @@ impl Cancellation {
     }
 }
 
-/// These are held until the read has really stopped, even if its caller is gone.
+/// A read's database and node permits. They are held until it has really stopped, even if its caller is gone.
 #[derive(Debug)]
 pub(super) struct Slots {
     _of_database: OwnedSemaphorePermit,

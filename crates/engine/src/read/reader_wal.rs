@@ -1,7 +1,7 @@
 //! The readers' WAL: libSQL's own, wrapped to learn the position of each snapshot and to refuse writes.
 //!
-//! It tells SQLite that it has every page, as the frame of the same number. So SQLite never reads the database file itself, and
-//! each page is compared with its known hash ([`crate::state::known_hashes`]).
+//! It reports every page as present, in the frame of the same number. So SQLite never reads the database file itself, and each page
+//! is compared with its known hash ([`crate::state::known_hashes`]).
 //!
 //! In place of the empty state it shows the database's [`crate::read::branch_view`].
 
@@ -16,8 +16,8 @@ use crate::state::dirty_pages::DirtyPages;
 use crate::state::known_hashes::Version;
 use crate::state::shared::{Located, Shared};
 
-/// A read gives up after this many snapshots. A try fails only if the reader is suspended between two lines of code, while
-/// dirty pages are written or for dozens of applies.
+/// The most attempts to get a snapshot with a known position. An attempt fails only if the thread is descheduled at the wrong moment,
+/// while dirty pages are written or for dozens of applies.
 const TRIES_MAX: u32 = 1000;
 
 /// The most pages that a view keeps for its tracked reads.
@@ -31,7 +31,7 @@ pub(crate) struct ReaderWal {
     located: Option<Located>,
     /// The snapshot of the open read transaction.
     reading: Option<Located>,
-    /// Its pages that the files lack.
+    /// The snapshot's pages that are only in memory.
     dirty: DirtyPages,
     /// The version whose pages the connection has cached. Dirty pages change it without a change of the WAL.
     cached: Version,
@@ -42,7 +42,7 @@ pub(crate) struct ReaderWal {
     was_shown: bool,
     /// A [`crate::View`] holds the read transaction open, whatever SQLite begins and ends.
     is_pinned: bool,
-    /// The state has changed, and SQLite has yet to be told.
+    /// The snapshot has changed, so the next `begin_read` must make SQLite drop its page cache.
     is_cache_outdated: bool,
     /// The pages that SQLite has asked for during a tracked read.
     tracked: Option<BTreeSet<PageNo>>,
@@ -69,7 +69,7 @@ impl ReaderWal {
         }
     }
 
-    /// From now on it sees the files as they are, also if they are empty.
+    /// Ignores the branch view from now on, and reads the files even if they are empty.
     pub(crate) fn read_files_alone(&mut self) {
         self.takes_branch_view = false;
     }
@@ -79,7 +79,7 @@ impl ReaderWal {
         self.located
     }
 
-    /// Forgets it, so that one request does not report the snapshot of another.
+    /// Clears the last snapshot, so that one request does not report the snapshot of another.
     pub(crate) fn forget(&mut self) {
         self.located = None;
     }
@@ -97,7 +97,7 @@ impl ReaderWal {
         self.end_read();
     }
 
-    /// Begins to note pages. SQLite will drop its cache, because it does not ask for a page that it has.
+    /// Starts recording the pages that SQLite reads. Invalidates its page cache, since cache hits would not be recorded.
     pub(crate) fn track(&mut self) {
         self.is_cache_outdated = true;
         self.tracked = Some(BTreeSet::new());

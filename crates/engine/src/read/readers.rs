@@ -24,7 +24,7 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn open(shared: &Arc<Shared>) -> Result<Self, EngineError> {
-        // It reads the first page, which may be damaged.
+        // Connecting reads page 1. If that is damaged, report the damage instead of SQLite's error.
         Self::connect(shared).map_err(|error| shared.known.error().unwrap_or(error))
     }
 
@@ -48,7 +48,7 @@ impl Reader {
         self.wal.lock().ok().and_then(|wal| wal.located())
     }
 
-    /// Reserves the memory that it keeps while it is idle, and returns whether there is room.
+    /// Reserves the memory that the reader keeps while idle. Returns false if the budget does not allow it.
     fn may_stay_open(&self) -> bool {
         self.sql.connection().reserve_or_empty_cache();
         self.sql.connection().may_stay_open()
@@ -192,12 +192,12 @@ impl Readers {
         }
     }
 
-    /// Closes the readers that nobody uses.
+    /// Closes the idle readers.
     pub(crate) fn close_idle(&self) {
         let mut state = self.state.lock();
         let idle = std::mem::take(&mut state.idle);
         self.note_closed(&mut state, idle.len());
-        // They close outside the lock.
+        // Unlock first, so that the readers are closed outside the lock.
         drop(state);
     }
 

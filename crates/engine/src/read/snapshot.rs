@@ -56,7 +56,7 @@ impl Snapshot {
         self.located.pages
     }
 
-    /// Reads a page, and fails unless it has its known hash. The one with SQLite's lock bytes reads as whatever the file has there.
+    /// Reads a page, and verifies its hash. SQLite's lock-byte page is returned unverified.
     pub fn page(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
         let read = self.read(page, into);
         read.map_err(|code| self.shared.known.error().unwrap_or_else(|| failed(code)))
@@ -74,7 +74,7 @@ impl Snapshot {
         }
     }
 
-    /// The hash that every page must have, page 1 first. It reads no page.
+    /// Returns the expected hash of every page, page 1 first, without reading any page.
     pub fn known_hashes(&self) -> Vec<u64> {
         let Located { version, pages, .. } = self.located;
         self.shared.known.all_at(version, pages)
@@ -94,7 +94,7 @@ impl Snapshot {
         pages.contains(&PageNo(1)).then_some(pages)
     }
 
-    /// The hash of every page as the files have it, page 1 first.
+    /// Reads and hashes every page, page 1 first.
     pub fn hashes(&mut self) -> Result<Vec<u64>, EngineError> {
         let mut image = [0; PAGE_SIZE];
         (1..=self.located.pages)

@@ -1,10 +1,10 @@
-//! Lets long reads and writes take turns, so that they leave the processor to short requests and to consensus.
+//! Time-slices long reads and writes, so that they leave CPU time for short requests and to consensus.
 //!
 //! The kernel shares the cores between all threads that want them. Beside a hundred long statements, each step of a short write would
 //! wait behind fifty. So only as many long statements run as there are cores, each for a [`SLICE`] at a time, and the others sleep.
 //!
-//! A read queues first among those of its own database. Many reads of one database thus do not get more turns than a few of
-//! another. Statements take turns only while the processor is short. Otherwise they wait for the disk, which serves many at once.
+//! A read queues first among those of its own database. Many reads of one database thus do not get more turns than a few of another.
+//! Statements take turns only while the CPU is saturated. Otherwise they wait for the disk, which serves many at once.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,25 +15,25 @@ use tokio::sync::Semaphore;
 
 use super::read_queue::{Slots, acquire};
 
-/// How long a turn lasts. A request's first two slices need none.
+/// The length of a time slice. A request runs its first two slices without queueing.
 const SLICE: Duration = Duration::from_millis(10);
-/// After this wait a statement runs for a slice without a turn, because one step of SQLite can keep a turn for long.
+/// The longest wait for a turn on the CPU. The statement then runs anyway, as one slow SQLite step can hold a turn.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The queues in which the reads of one database, or its writes, wait for a turn.
+/// The queues in which one database's long reads, or its long writes, wait for a time slice on the CPU.
 #[derive(Clone, Debug)]
 pub(crate) struct Turns {
     of_database: Arc<Semaphore>,
     of_node: WaitingPool,
 }
 
-/// Takes the turns of one request.
+/// Pauses one request between its time slices.
 #[derive(Debug)]
 pub(crate) struct TurnTaker {
     turns: Turns,
     deadline: Instant,
     slice_began: Instant,
-    /// The use of the processor when the slice began, unless it is the first.
+    /// The CPU usage at the start of this slice. `None` in the first slice.
     before: Option<ProcessorUse>,
     turn: Option<Slots>,
 }
@@ -59,7 +59,7 @@ impl Turns {
 }
 
 impl TurnTaker {
-    /// To be called between the steps of a statement. At the end of a slice it may block.
+    /// At the end of a time slice, blocks until the next one if the CPU is saturated. Call between a statement's steps.
     pub(crate) fn pause_if_due(&mut self) {
         if self.slice_began.elapsed() < SLICE {
             return;

@@ -1,8 +1,8 @@
 //! One applied state, for raw pages and for reads that report which pages they depend on.
 //!
-//! A view borrows a reader and pins the snapshot in its WAL, without SQLite's knowledge. SQLite can then begin and end many
-//! read transactions on that one state. Each is told that its cache is outdated, so it asks for every page that it needs.
-//! Clearing the page cache within one transaction would not do, because FTS5 has a cache of its own.
+//! A view borrows a reader and pins the snapshot in its WAL, without SQLite's knowledge. SQLite can then begin and end many read
+//! transactions on that one state. Each starts with an invalidated page cache, so it reads every page that it needs. Clearing the
+//! page cache within one transaction would not do, because FTS5 has a cache of its own.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -27,7 +27,7 @@ const SCHEMA_VERSION_AT: usize = 40;
 /// One applied state. Unlike a [`crate::Snapshot`], it usually opens no connection. The WAL cannot start over while it lives.
 #[derive(Debug)]
 pub struct View {
-    /// Only `drop` takes it.
+    /// `None` only during drop.
     borrowed: Mutex<Option<Borrowed>>,
     wal: Arc<std::sync::Mutex<ReaderWal>>,
     located: Located,
@@ -46,9 +46,9 @@ struct Borrowed {
 #[derive(Debug)]
 pub struct Tracked {
     pub result: Result<(), ReadError>,
-    /// The pages that it read, in order. Page 1 is left out, because every read has it and many writes change it.
+    /// The pages that were read, sorted. Page 1 is left out, because every read uses it and many writes change it.
     pub pages: Vec<PageNo>,
-    /// It also depends on something else, such as the clock, chance or the file's header.
+    /// The result depends on more than these pages, such as the clock, random numbers or the file header.
     pub is_volatile: bool,
 }
 
@@ -98,7 +98,7 @@ impl View {
         })
     }
 
-    /// The hash that every page of the files must have, page 1 first. It reads no page.
+    /// Returns the expected hash of every page, page 1 first, without reading any page.
     pub fn known_hashes(&self) -> Vec<u64> {
         let Located { version, pages, .. } = self.located;
         self.database.shared().known.all_at(version, pages)
@@ -198,7 +198,7 @@ impl Drop for View {
     }
 }
 
-/// After a panic SQLite's calls to this WAL fail, so the reader is closed.
+/// Locks the WAL, ignoring poison. After a panic SQLite's own calls to the WAL fail, which closes the reader.
 fn lock(wal: &std::sync::Mutex<ReaderWal>) -> MutexGuard<'_, ReaderWal> {
     wal.lock().unwrap_or_else(PoisonError::into_inner)
 }

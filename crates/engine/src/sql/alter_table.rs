@@ -6,8 +6,8 @@
 //!
 //! 1. If a stored value or the table's keys would change, it undoes the statement and [rebuilds](rebuild) the table.
 //! 2. Otherwise it rebuilds the indexes whose entries may have changed.
-//! 3. If a constraint may no longer hold, SQLite checks the table and the foreign keys. After a complaint the table is rebuilt
-//!    too, which fails with that constraint's own error.
+//! 3. If a constraint may no longer hold, SQLite checks the table and the foreign keys. If that finds a violation, the table is
+//!    rebuilt too, which fails with that constraint's own error.
 //!
 //! A statement that only removes a constraint reads no row. Nor does one that renames or drops a column, unless that gives a word
 //! such as `true` or `oid` another meaning in an expression. Then the table is rebuilt after the statement.
@@ -33,7 +33,7 @@ const SAVEPOINT: &str = "SAVEPOINT tidemark_alter";
 const UNDO: &str = "ROLLBACK TO tidemark_alter";
 const RELEASE: &str = "RELEASE tidemark_alter";
 
-/// A change of a column that is running. After a failure, its savepoint ends with the one around it.
+/// An `ALTER TABLE` on a column, in progress. After a failure, its savepoint ends with the enclosing one.
 pub(super) struct Alteration {
     database: String,
     table: String,
@@ -51,7 +51,7 @@ enum Change {
 /// What the new definition may mean for the rows.
 #[derive(Default)]
 struct Effect {
-    /// The column may be read or stored as other values.
+    /// The column's values may read or be stored differently.
     on_values: bool,
     /// Expressions that use the column may have other results.
     on_expressions: bool,
@@ -59,14 +59,14 @@ struct Effect {
     on_constraints: bool,
 }
 
-/// All values of a column.
+/// A summary of all values in a column.
 struct Values {
     hash: u128,
-    /// Some would be stored otherwise under the new affinity.
+    /// The new affinity may convert some of the values.
     may_convert: bool,
 }
 
-/// The table that is altered, and the means to run the engine's statements on it within the request's bounds.
+/// The table being altered. Runs internal statements on it, under the request's deadline and step limit.
 #[derive(Clone, Copy)]
 struct Table<'a> {
     connection: &'a Connection,
@@ -77,7 +77,7 @@ struct Table<'a> {
 }
 
 impl Alteration {
-    /// To be called before a statement runs. Returns `None` if it changes no column.
+    /// Saves the table's definition and sets a savepoint, before the statement runs. `None` if it changes no column.
     pub(super) fn begin(
         connection: &Connection,
         prepared: &Prepared,
@@ -115,7 +115,7 @@ impl Alteration {
         }))
     }
 
-    /// To be called when the statement has succeeded.
+    /// Brings the rows and indexes in line with the new definition. Call this after the statement has succeeded.
     pub(super) fn finish(
         self,
         sql: &mut Sql,
@@ -129,7 +129,7 @@ impl Alteration {
             if after.has_meanings_of(&self.before) {
                 return table.run(RELEASE);
             }
-            // The statement stands, because it may have edited views, triggers and other tables too.
+            // Do not undo the statement, because it may have edited views, triggers and other tables too.
             &after
         } else {
             if self.keeps_rows(table, &after, prepared, enforces_keys)? {
@@ -223,13 +223,13 @@ impl Alteration {
         Ok(complaints == [[Value::Text("ok".to_owned())]])
     }
 
-    /// Returns the column's number, and the statement's effect. `None`: the table has other columns than it should.
+    /// Returns the changed column's index and the effect on the rows, or `None` if the columns are not as expected.
     fn effect(&self, after: &Definition) -> Option<(usize, Effect)> {
         let before = &self.before;
         let Change::Alter(name) = &self.change else {
             let at = before.columns.len();
             let added = after.columns.get(at)?;
-            // SQLite checks the new column's constraints, but takes any default other than a bare NULL for a value.
+            // SQLite checks the new column's constraints, but assumes that any default other than a bare NULL is not null.
             let effect = Effect {
                 on_expressions: before.would_name(&added.name),
                 on_constraints: added.is_not_null && added.defaults_to_null(),
@@ -266,7 +266,7 @@ impl Table<'_> {
         failure(self.connection, code, None, self.statement, "alter a table")
     }
 
-    /// The quoted name of something in the table's database.
+    /// Quotes `name`, and qualifies it with the table's database.
     fn qualified(self, name: &str) -> String {
         format!("{}.{}", quoted(self.database), quoted(name))
     }
@@ -311,7 +311,7 @@ impl Table<'_> {
         Ok(!self.pragma("table_info", name)?.is_empty())
     }
 
-    /// Reads a column under the definition that the table has now. `affinity`: its new one, if that differs.
+    /// Hashes a column's values under the table's current definition. `affinity` is the new affinity, if it differs.
     fn values(
         self,
         definition: &Definition,

@@ -33,19 +33,19 @@ pub(crate) use self::step_cost::StepCost;
 /// Modules that `CREATE VIRTUAL TABLE` may name.
 const MODULES: [&str; 4] = ["fts5", "fts5vocab", "rtree", "rtree_i32"];
 
-/// An action a statement contains, as SQLite puts it.
+/// The arguments of one call of SQLite's authorizer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Action<'a> {
     pub(crate) code: i32,
     pub(crate) first: Option<&'a str>,
     pub(crate) second: Option<&'a str>,
     pub(crate) database: Option<&'a str>,
-    /// Whether it is part of a trigger or a view.
+    /// Whether the action is inside a trigger or a view.
     pub(crate) is_indirect: bool,
 }
 
 impl Action<'_> {
-    /// Whether it puts something into the database `temp`. Every object there is a row of its schema.
+    /// Whether the action writes to the database `temp`. Creating an object counts, since it inserts a schema row.
     fn fills_temporary(&self) -> bool {
         let is_header = |name| matches!(pragmas::find(name), pragmas::Pragma::Header);
         let fills = match self.code {
@@ -56,7 +56,7 @@ impl Action<'_> {
     }
 }
 
-/// The circumstances in which statements are judged.
+/// The settings that decide what the authorizer allows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Policy {
     pub(crate) rules: Rules,
@@ -68,16 +68,16 @@ pub(crate) struct Policy {
     pub(crate) is_connected: bool,
 }
 
-/// What becomes of an action that is not refused.
+/// The authorizer's result for an action that is not refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// SQLite does it.
+    /// SQLite performs the action.
     Allow,
     /// SQLite compiles a statement that does nothing, or reads NULL for a column.
     Ignore,
 }
 
-/// Judges one action. `is_pragma`: the engine is compiling a client's PRAGMA, so it can answer in SQLite's place.
+/// Authorizes one action. `is_pragma` is true while compiling a client's PRAGMA, which the engine may answer itself.
 pub(crate) fn judge(
     action: &Action<'_>,
     policy: Policy,
@@ -87,7 +87,7 @@ pub(crate) fn judge(
     let second = action.second.unwrap_or_default();
     let is_file = policy.rules == Rules::Script;
     match action.code {
-        // A file is one transaction already.
+        // Ignore BEGIN and COMMIT in a script, which runs as one transaction already.
         c::SQLITE_TRANSACTION if is_file && first != "ROLLBACK" => Ok(Verdict::Ignore),
         c::SQLITE_SAVEPOINT if is_file || policy.stays_open => Ok(Verdict::Allow),
         c::SQLITE_TRANSACTION | c::SQLITE_SAVEPOINT => Err(Refusal::Transaction),
@@ -95,7 +95,7 @@ pub(crate) fn judge(
         _ if policy.as_d1 && action.fills_temporary() => {
             Err(Refusal::NotInD1("temporary objects".to_owned()))
         }
-        // The path of the file is the node's own business.
+        // Hide the database file's path from clients.
         c::SQLITE_READ if second == "file" && first.eq_ignore_ascii_case(pragmas::DATABASES) => {
             Ok(Verdict::Ignore)
         }

@@ -1,4 +1,4 @@
-//! Statements that were compiled already.
+//! The cache of prepared statements.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -10,7 +10,7 @@ use crate::ffi::Prepared;
 /// Prepared statements by text, least recently used first out.
 #[derive(Debug)]
 pub(super) struct StatementCache {
-    /// By the hash of their text. Of two with the same one the later stays.
+    /// Keyed by the hash of the SQL. On a collision, the newer statement replaces the older.
     statements: HashMap<u64, Cached, BuildHasherDefault<AsItIs>>,
     capacity: usize,
     clock: u64,
@@ -81,7 +81,7 @@ fn hash(sql: &str) -> u64 {
     xxh3_64(sql.as_bytes())
 }
 
-/// For keys that are hashes.
+/// An identity hasher, for keys that are hashes already.
 #[derive(Default)]
 struct AsItIs(u64);
 

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Texts of SQL after which a connection tells.
+/// A connection reports its counts after this many statement cache lookups.
 const USES_MAX: u32 = 64;
 
 static STATEMENT_HITS: AtomicU64 = AtomicU64::new(0);
@@ -16,13 +16,13 @@ static PAGE_MISSES: AtomicU64 = AtomicU64::new(0);
 /// Hits and misses since the process started, as far as connections have reported them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CacheFigures {
-    /// Texts of SQL that were prepared already,
+    /// Statements found in the cache.
     pub statement_hits: u64,
-    /// and others.
+    /// Statements that had to be prepared.
     pub statement_misses: u64,
-    /// Pages that a connection had in its cache,
+    /// Pages found in a connection's page cache.
     pub page_hits: u64,
-    /// and others, which were read from the WAL or the file.
+    /// Pages that had to be read from the WAL or the database file.
     pub page_misses: u64,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Unreported {
 }
 
 impl Unreported {
-    /// A text of SQL was prepared already, or not. True if it is time to tell.
+    /// Counts a statement cache hit or miss. Returns true if it is time to report.
     pub(crate) fn count(&mut self, was_prepared: bool) -> bool {
         if was_prepared {
             self.hits += 1;
@@ -55,7 +55,7 @@ impl Unreported {
         self.hits + self.misses >= USES_MAX
     }
 
-    /// Reports them, with SQLite's counts since the last report: pages found in the cache, and pages read.
+    /// Adds the counts to the process's totals, along with SQLite's page cache hits and misses since the last report.
     pub(crate) fn report(&mut self, (had, read): (u64, u64)) {
         let Self { hits, misses } = std::mem::take(self);
         for (counter, more) in [

@@ -1,12 +1,12 @@
 //! The state of the client's connection, on a connection that all clients share.
 //!
-//! 1. [`Sql::adopt`] puts the client's counters and switches on the connection.
+//! 1. [`Sql::adopt`] puts the client's counters and PRAGMA settings on the connection.
 //! 2. The authorizer has SQLite ignore a PRAGMA that sets something, and [`Sql::answer_pragma`] changes the state instead.
 //! 3. [`Sql::state`] is what the client brings with its next request.
 //! 4. [`Sql::reset_settings`] leaves the connection as a new one, when the transaction has ended.
 //!
-//! The switches in `Sql::settings` are always those that SQLite has. Turning one back must not read the database: the owner
-//! does it between SQLite's commit and the record of the transaction.
+//! The settings that SQLite applies always match `Sql::settings`. Resetting one must not read the database: the owner does it between
+//! SQLite's commit and the record of the transaction.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
@@ -26,7 +26,7 @@ use crate::sql::authorizer::pragmas::{
 pub(super) const NOTHING: &CStr = c"PRAGMA tidemark_nothing";
 
 impl Sql {
-    /// Continues the connection that a client brought.
+    /// Applies a client's saved counters and settings to this connection.
     pub(super) fn adopt(&mut self, state: &ConnectionState) -> Result<(), EngineError> {
         self.connection.set_counters(state.counters);
         self.set_all(&state.settings)
@@ -51,7 +51,7 @@ impl Sql {
         self.set_all(&BTreeMap::new())
     }
 
-    /// Whether LIKE has lost the use of indexes on this connection, so that a new one would be better.
+    /// Whether SQLite's LIKE was replaced by one that cannot use indexes, so that the connection should be reopened.
     pub(crate) fn has_other_like(&self) -> bool {
         self.has_other_like
     }
@@ -84,7 +84,7 @@ impl Sql {
         } else if setting.is_switch {
             if name == CASE_SENSITIVE_LIKE {
                 self.has_other_like = true;
-                // From now on SQLite cannot read a schema that has LIKE in an index.
+                // Load the schema first: after this PRAGMA, SQLite cannot parse a schema that has LIKE in an index.
                 self.read_schema();
             }
             let literal = setting.literal(value);
@@ -102,7 +102,7 @@ impl Sql {
         Ok(())
     }
 
-    /// Does what a PRAGMA says that SQLite has ignored. Returns the statement that gives its answer.
+    /// Carries out a PRAGMA that SQLite was made to ignore. Returns a statement that produces its result.
     pub(super) fn answer_pragma(
         &mut self,
         (pragma, value): &(Pragma, Option<String>),
@@ -164,11 +164,11 @@ impl Sql {
         Ok(prepared)
     }
 
-    /// Whether the client would say that a transaction is open. SQLite ignores `foreign_keys` then.
+    /// Whether a transaction is open from the client's point of view. SQLite ignores `foreign_keys` inside one.
     fn is_in_transaction(&self, run: &Run<'_>) -> bool {
         match run.options.rules {
             Rules::Script => run.has_begun,
-            // D1 ignores it always. With its limits it works where migrations need it.
+            // D1 always ignores `foreign_keys`. Under D1's limits it works only as a write's first statement, for migrations.
             Rules::Request if self.connection.policy().as_d1 => {
                 run.options.stays_open || run.statement > 0 || run.options.access == Access::Read
             }

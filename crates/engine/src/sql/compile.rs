@@ -19,7 +19,7 @@ use crate::sql::sql_buffer::SqlBuffer;
 
 /// Texts longer than this are compiled each time.
 const CACHED_TEXT_BYTES_MAX: usize = 16 << 10;
-/// So are statements that take more memory than this, as a short one on a large view may.
+/// Compiled statements larger than this are not cached. Even a short query on a large view may be.
 const CACHED_PROGRAM_BYTES_MAX: u64 = 512 << 10;
 
 impl Sql {
@@ -33,8 +33,8 @@ impl Sql {
         self.check_columns_of_views()?;
         sink.begin_text();
         let mut prepared = if run.describes {
-            // A kept statement knows the columns of its last run, and a new one those of the schema in memory: either
-            // may be older than the database, which a statement that runs finds out.
+            // Describing does not run the statement, so SQLite would not notice a stale schema. Reload the schema, and bypass the
+            // statement cache.
             self.read_schema();
             None
         } else {
@@ -43,7 +43,7 @@ impl Sql {
         if let Some(kept) = &prepared
             && self.refused_string(kept, run)?.is_some()
         {
-            // The word may name a column by now.
+            // Recompile: the double-quoted word may name a column by now.
             prepared = None;
         }
         if self.unreported.count(prepared.is_some()) {
@@ -58,19 +58,19 @@ impl Sql {
             return result;
         }
         if run.is_try() && text.sql.len() > CACHED_TEXT_BYTES_MAX {
-            // Compiling has no bound.
+            // Compiling has no step limit, so a step-limited attempt must not compile long SQL.
             return Err(RunError::Budget);
         }
         let before = run.statement;
         let first = skip_to_statement(text.sql);
         if first.is_empty() {
-            // Only the request as a whole must have a statement; values need one to go to.
+            // One empty SQL string in a request is allowed, unless it comes with parameter values.
             return match text.params.is_empty() {
                 true => Ok(()),
                 false => Err(RunError::Sql(own_error(WRONG_COUNT, run.statement))),
             };
         }
-        // A file was checked when it arrived. A tool may send each line of an export by itself.
+        // Refuse a truncated export. Files were checked on arrival, and a tool may send the first line alone.
         if run.options.rules == Rules::Request
             && let Some(rest) = first.strip_prefix(FIRST_LINE.trim_end())
             && !rest.trim_start().is_empty()
@@ -87,12 +87,12 @@ impl Sql {
             self.check_columns_of_views()?;
             // EXPLAIN does not run its statement, so SQLite would not notice a new schema.
             if is_defining || head.is_explained {
-                // libSQL's own statements must not find another schema than the one that it is compiling against.
+                // Reload first, so that libSQL's nested statements see the schema that it is compiling against.
                 let _account = self.connection.open_account();
                 self.read_schema();
             }
             let is_void = head.is_explained || run.describes;
-            // A request that fails is undone as a whole. Here the transaction goes on.
+            // A failed request is rolled back as a whole. A savepoint is needed only where the transaction continues.
             let needs_savepoint = is_defining
                 && run.options.access == Access::Write
                 && (is_void || run.options.stays_open);
@@ -137,7 +137,7 @@ impl Sql {
             let shown = window.at(run.start).map_err(|_| zero_byte(run.statement))?;
             let compiled = self.compile(shown, head, kept, run);
             let ends_inside = matches!(&compiled, Ok((_, used)) if *used < shown.count_bytes());
-            // Perhaps it is only cut off.
+            // The statement may be cut off by the buffer's end, so retry with a larger buffer.
             if ends_inside || !window.grow() {
                 break compiled?;
             }
@@ -177,7 +177,7 @@ impl Sql {
         if let (Ok(()), Some(check), Some(watched)) = (&result, &mut run.drop_check, watched) {
             check.after(&self.connection, watched, statement)?;
         }
-        // The others may do their work when they are compiled, or are judged by the circumstances of that moment.
+        // Cache only plain statements. Others may take effect when compiled, or are authorized depending on the context.
         let is_plain = head.verb == Verb::Other
             && !head.is_explained
             && run.options.rules == Rules::Request
@@ -219,15 +219,15 @@ impl Sql {
         let _account = connection.open_account();
         let (mut compiled, mut facts) = prepare();
         let has_failed = matches!(compiled, Err(code) if code.primary() == Code::ERROR);
-        // The strings may be those of a schema that SQLite has just read, or new columns.
+        // The double-quoted words may come from a schema that SQLite has just loaded, or name new columns.
         let is_in_doubt = !facts.double_quoted.is_empty() && !run.allows_double_quotes;
         if head.verb != Verb::Define && (has_failed || is_in_doubt) {
-            // Perhaps another connection changed the schema. SQLite looks again by itself for some
-            // messages only ("no such table"), but running a statement makes it look for any.
+            // Another connection may have changed the schema, so reload it and retry. SQLite does that by itself only for some
+            // errors, such as "no such table".
             self.read_schema();
             (compiled, facts) = prepare();
         }
-        // libSQL does not look whether it could drop the tables of a vector index.
+        // Check for failures even after a success: libSQL ignores errors while it drops a vector index's tables.
         if let Some(stopped) = connection.stopped() {
             return Err(stopped.into());
         }
@@ -244,7 +244,7 @@ impl Sql {
             Err(_) if run.options.access == Access::Read && facts.vectors.makes_index() => {
                 Err(RunError::NotReadOnly { statement })
             }
-            // With an open end, SQLite notices the limit token by token and says it otherwise.
+            // Given no SQL length, SQLite checks the limit token by token and uses another message. Restore the usual one.
             Err(code) if code.primary() == Code::TOOBIG => {
                 Err(coded("statement too long".to_owned(), code, statement))
             }
@@ -255,7 +255,7 @@ impl Sql {
         }
     }
 
-    /// Runs a VACUUM, if the owner has begun no transaction for it. `sql` begins with it.
+    /// Runs the VACUUM at the start of `sql`. Inside a transaction it is refused, or skipped in a script.
     fn run_vacuum<S: ResultSink>(
         &mut self,
         (mut prepared, params): (Prepared, &[Value]),
@@ -273,13 +273,13 @@ impl Sql {
             let facts = prepared.marks_mut();
             (facts.schema, facts.vacuum) = (true, true);
         } else if self.connection.policy().as_d1 {
-            // SQLite refuses it in D1's words.
+            // Let SQLite refuse the VACUUM, with the same message as D1.
         } else if is_vacuum_into(sql) {
             let message = "not authorized: VACUUM INTO is refused, because a statement writes no file on a node; export \
                            the database instead";
             return refused(message, Code::AUTH);
         } else if run.options.rules == Rules::Script {
-            // A file is one transaction, and its content does not depend on this.
+            // Skip the VACUUM: a script is one transaction, and its result does not depend on it.
             prepared = self.in_place(NOTHING).map_err(RunError::Storage)?;
         } else if !run.options.stays_open {
             let message = "cannot VACUUM from within a transaction, and each request is one; send VACUUM by itself";

@@ -15,12 +15,12 @@ use super::{RunError, Sql, engine_error};
 use crate::error::EngineError;
 use crate::ffi::{Code, Prepared, take_double_quoted_strings, with_writable_schema};
 
-/// The header's suggested cache size, in a database that refuses. Clients cannot set that field, a node does not use it, and
-/// `VACUUM` keeps it. To any other program this is an ordinary number of pages.
+/// This value in the header's suggested cache size means that double-quoted strings are refused. Clients cannot set that field, a
+/// node does not use it, and `VACUUM` keeps it. To any other program this is an ordinary number of pages.
 const REFUSES: i64 = 2001;
 
 impl Sql {
-    /// Reads the setting.
+    /// Reads `double_quoted_strings` from the database header.
     pub(super) fn allows_double_quoted_strings(&self) -> Result<bool, EngineError> {
         Ok(self.number("PRAGMA main.default_cache_size")? != REFUSES)
     }
@@ -36,7 +36,7 @@ impl Sql {
         let mut prepared = self.in_place(&terminated(&format!(
             "PRAGMA main.default_cache_size={value}"
         )))?;
-        // Compiling it has resized the connection's cache.
+        // Restore the connection's cache size, which compiling that PRAGMA has changed.
         self.number(&format!("PRAGMA main.cache_size={cache}"))?;
         let facts = prepared.marks_mut();
         (facts.schema, facts.sets_double_quotes) = (true, true);
@@ -83,7 +83,7 @@ impl Sql {
         run: &mut Run<'_>,
     ) -> Result<(), RunError> {
         self.refused_string(prepared, run)?.map_or(Ok(()), |word| {
-            // It begins with SQLite's words.
+            // The message begins like SQLite's own.
             let message = format!(
                 "no such column: \"{word}\" - should this be a string literal in single-quotes? This database has PRAGMA \
                  double_quoted_strings = OFF"
@@ -92,8 +92,8 @@ impl Sql {
         })
     }
 
-    /// Checks the words that SQLite took for strings while the statement ran. It compiles a statement again then if the schema has
-    /// changed, and it reads the expressions of an added column only then. Returns whether the check has read the database.
+    /// Checks the double-quoted strings that SQLite found at run time. That is when it recompiles after a schema change, and parses
+    /// an added column's expressions. Returns whether the check read the database.
     pub(super) fn check_double_quotes_again(
         &mut self,
         prepared: &mut Prepared,
@@ -107,12 +107,12 @@ impl Sql {
         }
         let was_recompiled = prepared.take_recompilations() > 0;
         if had_some {
-            // The database allows them. Some may name a column by now.
+            // The database allows double-quoted strings. After a recompilation, drop the words that now name a column.
             let known = &mut prepared.marks_mut().double_quoted;
             known.retain(|word| !was_recompiled || words.contains(word));
             return Ok(false);
         }
-        // They may be words of the schema, which SQLite has read meanwhile.
+        // Keep only the statement's own words. Others may come from the schema, which SQLite has loaded meanwhile.
         let sql = prepared.sql();
         let verb = StatementKind::of(sql).verb;
         match verb {
@@ -135,7 +135,7 @@ impl Sql {
             && verb == Verb::Other
             && !prepared.is_read_only()
         {
-            // The statement has written, and has no savepoint of its own.
+            // Roll back the whole transaction: the statement has written, and has no savepoint of its own.
             self.roll_back().map_err(RunError::Storage)?;
         }
         checked.map(|()| has_some)

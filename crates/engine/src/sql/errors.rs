@@ -7,7 +7,7 @@ use crate::error::{EngineError, SqlError};
 use crate::ffi::{Code, Connection, NoMemory, Stopped, refusal};
 use crate::sql::sql_buffer::refusal_in;
 
-/// A failure that is not SQLite's.
+/// Builds a SQL error that the engine raises itself.
 pub(super) fn own_error(message: &str, statement: usize) -> SqlError {
     SqlError {
         message: message.to_owned(),
@@ -24,7 +24,7 @@ pub(crate) fn zero_byte(statement: usize) -> RunError {
     RunError::Sql(own_error(message, statement))
 }
 
-/// A failure in our words, with one of SQLite's codes behind them.
+/// Builds a SQL error from our own message, followed by a SQLite code.
 pub(super) fn coded(message: String, code: Code, statement: usize) -> RunError {
     RunError::Sql(SqlError {
         code: code.name(),
@@ -45,7 +45,7 @@ pub(crate) fn engine_error(
     }
 }
 
-/// SQLite's last failure, sorted by whose fault it is. `start`: where the statement's text begins.
+/// Classifies SQLite's last error as a limit, storage or statement error. `start` is the statement's offset in the SQL.
 pub(crate) fn failure(
     connection: &Connection,
     code: Code,
@@ -53,7 +53,7 @@ pub(crate) fn failure(
     statement: usize,
     doing: &'static str,
 ) -> RunError {
-    // First: a vector index reports the interruption of its own statements as any kind of error.
+    // Check for an interruption first, since a vector index may report it as any kind of error.
     if let Some(stopped) = connection.stopped() {
         return stopped.into();
     }
@@ -79,7 +79,7 @@ pub(crate) fn failure(
     if let Some(words) = refusal_in(&message) {
         return coded(words.to_owned(), code, statement);
     }
-    // SQLite says ERROR where a function is refused, and also where a text goes wrong behind a BEGIN.
+    // SQLite returns ERROR for a refused function, but also for a syntax error after a refused BEGIN.
     let is_syntax = message.ends_with("syntax error");
     let refusal = connection
         .take_refusal()
@@ -109,7 +109,7 @@ pub(crate) fn failure(
     coded(message, code, statement)
 }
 
-/// Whether SQLite refuses a table that it takes for one of FTS5's or R*Tree's own.
+/// Whether the message refuses a table that SQLite treats as an FTS5 or R*Tree shadow table.
 fn is_of_search_table(message: &str) -> bool {
     const ENDS: [&str; 8] = [
         "config", "content", "data", "docsize", "idx", "node", "parent", "rowid",
@@ -135,7 +135,7 @@ impl From<Stopped> for RunError {
     }
 }
 
-/// D1's form of a message.
+/// Appends the result codes to a message, in D1's format.
 pub(super) fn with_codes(mut message: String, code: Code) -> String {
     let (primary, extended) = (code.primary_name(), code.name());
     message.push_str(": ");

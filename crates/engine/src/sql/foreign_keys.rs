@@ -1,4 +1,4 @@
-//! The check of all foreign keys, at the end of statements that ran without them.
+//! Checks all foreign keys after statements that ran with enforcement off.
 
 use std::ffi::CStr;
 
@@ -11,12 +11,12 @@ use crate::ffi::{Code, Prepared, Step};
 
 const TABLES: &CStr = c"SELECT name FROM sqlite_schema WHERE type = 'table'";
 const VIOLATIONS: &CStr = c"SELECT * FROM pragma_foreign_key_check(?1, 'main')";
-/// How SQLite's message begins for a key that names no key of its parent.
+/// The prefix of SQLite's error for a foreign key that references no key of its parent table.
 pub(super) const MISMATCH: &str = "foreign key mismatch";
 
 impl Sql {
-    /// Looks for a row that refers to none. A table with a key that SQLite cannot check is passed over: files have such keys
-    /// if their programs never turned foreign keys on.
+    /// Fails if any row violates a foreign key. Skips tables with a key that SQLite cannot check, which dumps may have if their
+    /// application never enabled foreign keys.
     pub(super) fn check_foreign_keys(&self, statement: usize) -> Result<(), RunError> {
         let connection = &self.connection;
         let failed = |code| failure(connection, code, None, statement, "check foreign keys");
@@ -51,7 +51,7 @@ fn shown(value: ValueRef<'_>) -> String {
     match value {
         ValueRef::Text(text) => String::from_utf8_lossy(text).into_owned(),
         ValueRef::Integer(rowid) => format!("row {rowid}"),
-        // Of a table without rowids.
+        // A table without rowids has no row number to show.
         ValueRef::Null | ValueRef::Real(_) | ValueRef::Blob(_) => "a row".to_owned(),
     }
 }

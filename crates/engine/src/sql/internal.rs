@@ -24,7 +24,7 @@ impl Sql {
         )
     }
 
-    /// Commits. A constraint that was deferred to the end is the statement's failure.
+    /// Commits. A violated deferred constraint is reported as an error of `statement`.
     pub(crate) fn commit(&mut self, statement: usize) -> Result<(), RunError> {
         let kept = &mut self.commit;
         let result = with_own(&self.connection, kept, c"COMMIT", Prepared::run_to_end);
@@ -40,7 +40,7 @@ impl Sql {
         run_own(&self.connection, kept, c"ROLLBACK", "roll back")
     }
 
-    /// Pages of the database as this connection sees it, changes in hand included.
+    /// Returns the database's page count, including this connection's uncommitted changes.
     pub(crate) fn page_count(&mut self) -> Result<u32, EngineError> {
         let kept = &mut self.page_count;
         let pages = integer(&self.connection, kept, c"PRAGMA page_count", "count pages")?;
@@ -57,15 +57,15 @@ impl Sql {
         )
     }
 
-    /// Makes SQLite look whether another connection has changed the schema. A reader takes its snapshot.
+    /// Makes SQLite reload the schema if another connection has changed it. On a reader, this takes the snapshot.
     pub(super) fn read_schema(&self) {
-        // Whatever is wrong, the client's statement finds it too.
+        // Ignore errors: the client's statement hits them too.
         let _ = self
             .connection
             .run_internal(c"SELECT 1 FROM sqlite_schema LIMIT 0");
     }
 
-    /// Runs `work` in a savepoint, and undoes what it did unless it succeeds and is `to_keep`.
+    /// Runs `work` in a savepoint. Keeps its changes only if it succeeds and `to_keep` is set.
     pub(super) fn in_savepoint<R>(
         &mut self,
         to_keep: bool,

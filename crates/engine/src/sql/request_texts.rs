@@ -4,14 +4,14 @@ use std::slice;
 
 use tidemark_protocol::{Statement, Value};
 
-/// One text, with what belongs to its last statement.
+/// One SQL string, with the parameters of its last statement.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Text<'t> {
     pub(crate) sql: &'t str,
     pub(crate) params: &'t [Value],
 }
 
-/// The texts of a request, in their order.
+/// Iterates over the SQL strings of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Texts<'t> {
     statements: slice::Iter<'t, Statement>,

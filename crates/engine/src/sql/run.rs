@@ -20,7 +20,7 @@ const SHORT_BYTES_MAX: usize = 32 << 10;
 /// A scan of this many pages takes well under a millisecond.
 const PAGES_SOON_READ: u32 = 1024;
 
-/// D1's words.
+/// D1's error message, verbatim.
 pub(super) const WRONG_COUNT: &str = "Wrong number of parameter bindings for SQL query.";
 
 /// The state of a running request.
@@ -33,7 +33,7 @@ pub(super) struct Run<'a> {
     pub(super) in_last_text: bool,
     /// The page count after the last write.
     pub(super) pages: Option<u32>,
-    /// The last statement, if its end is left to the caller.
+    /// The last statement, if it wrote. The caller reports its statistics after the commit.
     pub(super) unended: Option<Uncommitted>,
     /// The statements are described, and do not run.
     pub(super) describes: bool,
@@ -43,7 +43,7 @@ pub(super) struct Run<'a> {
     pub(super) has_only_pragmas: bool,
     /// `PRAGMA check_drops` has run.
     pub(super) drop_check: Option<super::table_drops::DropCheck>,
-    /// A file is between its own BEGIN and COMMIT.
+    /// A script has run its own BEGIN, but not yet its COMMIT.
     pub(super) has_begun: bool,
     /// A PRAGMA has turned foreign keys off.
     pub(super) skipped_foreign_keys: bool,
@@ -54,7 +54,7 @@ pub(super) struct Run<'a> {
 }
 
 impl RunOptions<'_> {
-    /// Whether the request is tried with a step budget, on a thread that has other work. A file of SQL never is.
+    /// Whether the request is a quick attempt with a step limit, on a thread that has other work. A script never is.
     pub(crate) fn is_try(&self) -> bool {
         self.rules == Rules::Request && self.control.steps_max.is_some()
     }
@@ -88,7 +88,7 @@ impl<'a> Run<'a> {
         self.options.is_try()
     }
 
-    /// Whether one step of the statement may take longer than others can wait for.
+    /// Whether a single, uninterruptible step of the statement may block other work for too long.
     fn may_hang(&self, prepared: &Prepared, params: &[Value]) -> bool {
         let is_long = |value: &Value| match value {
             Value::Text(text) => text.len() > SHORT_BYTES_MAX,
@@ -134,12 +134,12 @@ impl Sql {
         if run.options.access == Access::Read && may_write {
             return Err(RunError::NotReadOnly { statement });
         }
-        // The authorizer cannot check this, because it does not see a cached statement again.
+        // Check the schema right here, because the authorizer does not run again for a cached statement.
         let right = Right::Schema;
         if !is_read_only && prepared.facts().schema && !run.options.rights.has(right) {
             return Err(RunError::Forbidden { right });
         }
-        // A plan needs no values. SQLite takes those that are missing for NULL.
+        // EXPLAIN needs no parameter values. SQLite treats missing ones as NULL.
         let count = prepared.parameter_count();
         if params.len() > count || (params.len() < count && !prepared.is_explain()) {
             return Err(RunError::Sql(own_error(WRONG_COUNT, statement)));
@@ -176,7 +176,7 @@ impl Sql {
             self.admit_temporary(is_last && statement == 0, statement, run)?;
         }
         let pages_before = run.pages();
-        // These two change the file in any case. After a VACUUM it cannot be read until its transaction is recorded.
+        // VACUUM and header PRAGMAs always change the file. After a VACUUM it is unreadable until the transaction is recorded.
         let writes_header = !is_read_only && schema && (vacuum || pragma);
         let schema_before = match is_read_only || !schema || writes_header {
             true => None,
@@ -204,7 +204,7 @@ impl Sql {
         });
         let mut duration = started.elapsed();
         let (rows_read, rows_written) = (prepared.take_rows_read(), prepared.take_rows_written());
-        // A try that was stopped starts over.
+        // Do not count the rows of an aborted step-limited attempt, since the statement will run again.
         if !(run.is_try() && matches!(stepped, Err(RunError::Budget | RunError::Deadline))) {
             connection.report_rows(rows_read, rows_written);
         }
@@ -212,11 +212,11 @@ impl Sql {
         let watched = connection.unwatch_nested();
         let watched = watched
             .map_err(|code| failure(connection, code, None, statement, "mend a vector index"));
-        // A statement that has failed may keep some of its rows.
+        // Check after a SQL error too, because a failed statement may keep some of its rows.
         let has_read = matches!(stepped, Ok(()) | Err(RunError::Sql(_)))
             && self.check_double_quotes_again(prepared, statement, run)?;
         if has_read && is_read_only && self.connection.is_autocommit() {
-            // A lone query has no transaction around it, and its answer must be of the last snapshot that the reader took.
+            // Run the query again: outside a transaction, the check took a new snapshot, and the result must match that one.
             sink.reset();
             sink.begin_text();
             run.statement = statement;
@@ -294,7 +294,7 @@ impl Sql {
         Ok(())
     }
 
-    /// Refuses a statement that has made something with which SQLite could end the process.
+    /// Refuses a statement that created too long a chain of views, or a corrupt vector index. Either could crash SQLite.
     fn check_made(&self, facts: &StatementFacts, statement: usize) -> Result<(), RunError> {
         let connection = &self.connection;
         let failed = |code| failure(connection, code, None, statement, "look at views");
@@ -316,7 +316,7 @@ impl Sql {
         )
     }
 
-    /// Refuses a statement for the index or table that was found, if one was.
+    /// Fails the statement with the message from `why`, if `found` names an index or table.
     fn refuse(
         &self,
         statement: usize,
@@ -354,7 +354,7 @@ impl Sql {
         let mut had_long_value = false;
         loop {
             let step = bound.step().map_err(failed)?;
-            // Known only now: the first step recompiles the statement after a change of the schema.
+            // The columns are known only after the first step, which recompiles the statement after a schema change.
             let count = match columns {
                 Some(count) => count,
                 None => {

@@ -13,7 +13,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Bounded by time alone.
+    /// Limits a run only by a deadline.
     pub fn until(deadline: Instant) -> Self {
         Self {
             deadline,

@@ -1,6 +1,6 @@
-//! Reads a connection's schema within the node's memory, and keeps it from outgrowing that.
+//! Loads a connection's schema, and limits its memory.
 //!
-//! A connection reads it only for its first statement. One that applies or copies pages never does, so a node can always start.
+//! The schema is loaded only for the first statement. Applying or copying pages never loads it, so a node can always start.
 
 use std::ffi::CString;
 
@@ -12,7 +12,7 @@ use super::{RunError, Sql};
 use crate::ffi::{Code, has_much_left_over, refusal};
 
 impl Sql {
-    /// To be called before the connection runs SQL.
+    /// Loads the schema, unless it is loaded already. Call this before the connection runs SQL.
     #[inline]
     pub(crate) fn load_schema(&mut self) -> Result<(), RunError> {
         match self.loaded_schema_bytes {
@@ -40,7 +40,7 @@ impl Sql {
         Ok(())
     }
 
-    /// SQLite adds the columns of each view that a statement reads to the schema. If they take too much, this refuses further
+    /// SQLite adds the columns of each view that a statement reads to the schema. If they take too much memory, this refuses further
     /// statements, and the next transaction begins without them.
     pub(super) fn check_columns_of_views(&mut self) -> Result<(), RunError> {
         let loaded = self.loaded_schema_bytes.ok_or(AnswerLimit::Memory)?;
@@ -73,7 +73,7 @@ impl Sql {
             return Ok(());
         }
         let (connection, limit) = (&self.connection, self.connection.schema_bytes_max());
-        // Of a schema that was too large, a part may have been dropped.
+        // Remeasure a schema that was over the limit, since part of it may have been dropped.
         let must_measure = has_much_left_over() || connection.schema_bytes() > limit;
         if !must_measure || connection.measure_schema_now() <= limit {
             return Ok(());

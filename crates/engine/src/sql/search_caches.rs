@@ -1,7 +1,7 @@
 //! Renews FTS5's caches before an integrity check.
 //!
 //! FTS5 keeps the structure of each index in memory, and looks whether another connection has changed it only when a cursor is
-//! opened. The integrity check of SQLite 3.47 opens none, so on a shared connection it would call a sound index malformed.
+//! opened. The integrity check of SQLite 3.47 opens none, so on a shared connection it would call an intact index malformed.
 
 use std::ffi::{CStr, CString};
 
@@ -11,7 +11,7 @@ use crate::ffi::{Code, Connection, Prepared, Step};
 
 const TABLES: &CStr = c"SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage = 0 AND instr(lower(sql), 'fts5')";
 
-/// Returns a running statement, which holds the snapshot until it is dropped.
+/// Refreshes the cache of each FTS5 table. Returns a running statement, which holds the snapshot until it is dropped.
 pub(super) fn renew(connection: &Connection) -> Result<Prepared, Code> {
     let mut holder = connection.prepare_internal(c"SELECT 1 FROM sqlite_schema")?;
     holder.step()?;
@@ -21,7 +21,7 @@ pub(super) fn renew(connection: &Connection) -> Result<Prepared, Code> {
         if let Ok(sql) = CString::new(format!(
             "SELECT 1 FROM main.{table} WHERE rowid = 0 LIMIT 1"
         )) {
-            // Whatever is wrong with the table, the check itself reports.
+            // Ignore errors: the integrity check itself reports a broken table.
             let _ = connection.run_internal(&sql);
         }
     }

@@ -14,12 +14,12 @@ use std::ffi::{CStr, CString, NulError};
 use self::spaces::to_spaces;
 use crate::ffi::tail;
 
-/// Bytes of a statement that are shown at first.
+/// The initial size of the window of SQL that SQLite sees.
 const FIRST_BYTES: usize = 1 << 20;
 /// Bytes copied beyond the longest statement, so that not every statement needs another copy.
 const STRIDE_BYTES: usize = 1 << 20;
 
-/// Our own words, if SQLite's message is about a statement that was refused before SQLite saw it.
+/// Extracts our message from SQLite's syntax error, if the buffer replaced a refused statement with that message.
 pub(crate) fn refusal_in(message: &str) -> Option<&str> {
     let quoted = message
         .strip_prefix("near \"")?
@@ -33,24 +33,24 @@ pub(crate) fn refusal_in(message: &str) -> Option<&str> {
         .then(|| quoted.trim_matches('"'))
 }
 
-/// Parts of a text, with a zero behind each.
+/// A sliding, NUL-terminated window over a SQL text.
 #[derive(Debug)]
 pub(crate) struct SqlBuffer<'t> {
     text: &'t str,
-    /// Whether there may be a number in it that SQLite misreads.
+    /// Whether the text may contain a number that SQLite parses incorrectly.
     has_misread: bool,
-    /// Bytes of a statement that are shown.
+    /// How many bytes from a statement's start the window covers at least.
     reach: usize,
-    /// SQLite looks at one byte more before it finds a statement too long.
+    /// The statement length limit plus one, since SQLite needs the extra byte to find a statement too long.
     reach_max: usize,
     part: CString,
-    /// Where in the text the part lies.
+    /// The offset of `part` in the text.
     start: usize,
     end: usize,
 }
 
 impl<'t> SqlBuffer<'t> {
-    /// Over `text`, whose statements are refused beyond `statement_bytes_max`.
+    /// Creates a window over `text`, whose statements may have up to `statement_bytes_max` bytes.
     pub(crate) fn new(text: &'t str, statement_bytes_max: usize) -> Self {
         let reach_max = statement_bytes_max.saturating_add(1);
         Self {
@@ -64,7 +64,7 @@ impl<'t> SqlBuffer<'t> {
         }
     }
 
-    /// Shows more of each statement. `false`: there is no more, or it would be too long.
+    /// Enlarges the window. Returns false if it already reaches the end of the text or the statement length limit.
     pub(crate) fn grow(&mut self) -> bool {
         let can = self.end < self.text.len() && self.reach < self.reach_max;
         if can {
@@ -73,13 +73,13 @@ impl<'t> SqlBuffer<'t> {
         can
     }
 
-    /// The text from `start` on, where a statement begins: all of it, unless it reaches to the end of what is shown;
-    /// then let it [`SqlBuffer::grow`]. An error: there is a zero in it.
+    /// Returns the window from `start`, where a statement begins. If the statement reaches the window's end, call [`SqlBuffer::grow`]
+    /// and retry. Fails if the window contains a NUL byte.
     pub(crate) fn at(&mut self, start: usize) -> Result<&CStr, NulError> {
         let wanted = start.saturating_add(self.reach).min(self.text.len());
         if start < self.start || wanted > self.end {
             let end = wanted.saturating_add(STRIDE_BYTES).min(self.text.len());
-            // Perhaps in the middle of a character, which is beyond what SQLite looks at.
+            // `end` may split a character, but lies beyond what SQLite reads.
             let mut part = Vec::with_capacity(end - start + 1);
             part.extend_from_slice(&self.text.as_bytes()[start..end]);
             to_spaces(&mut part);

@@ -1,4 +1,4 @@
-//! What has to be known about a statement before it is compiled, from its first words.
+//! Classifies a statement by its first words, before it is compiled.
 
 use tidemark_protocol::sql::{skip_to_statement, tokens};
 
@@ -21,7 +21,7 @@ pub(crate) enum Verb {
 }
 
 impl StatementKind {
-    /// The head of the first statement of `sql`.
+    /// Classifies the first statement of `sql`.
     pub(crate) fn of(sql: &str) -> Self {
         let mut is_explained = false;
         for token in tokens(skip_to_statement(sql)) {

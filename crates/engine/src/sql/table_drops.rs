@@ -1,11 +1,11 @@
-//! `PRAGMA check_drops`: the statements after it fail as a whole if dropping a table costs or doubles rows of another.
+//! `PRAGMA check_drops`: the statements after it fail as a whole if dropping a table deletes or duplicates rows of another.
 //!
 //! With foreign keys on, `DROP TABLE` deletes the table's rows first, and so runs the actions of foreign keys and the
 //! triggers of the tables that these reach. A migration may save those rows and copy them back.
 //!
 //! 1. The tables that a drop can reach are read before and after it. Each that has lost rows or references is a [`Loss`].
-//! 2. A loss is settled once the rows are back, or the table is dropped or emptied without having been read.
-//!    What later statements delete is therefore their own affair.
+//! 2. A loss is settled once the rows are back, or the table is dropped or emptied without having been read. So rows that later
+//!    statements delete are not blamed on the drop.
 //! 3. A statement that copies rows into such a table, which it has already, is a [`Doubling`].
 //! 4. At the end, an unsettled loss or a row that is still doubled is an error.
 
@@ -31,11 +31,11 @@ const TRIGGERS: &CStr =
     c"SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND lower(tbl_name) = ?1";
 const DOING: &str = "check what a DROP TABLE does to other tables";
 
-/// What the drops of one request have done so far. The names of tables are in lower case.
+/// The effects of a request's `DROP TABLE` statements so far. Table names are in lower case.
 #[derive(Debug, Default)]
 pub(super) struct DropCheck {
     dropped: BTreeSet<String>,
-    /// Each table that a drop could reach, and the table that was dropped.
+    /// Pairs of a table that a drop could affect, and the dropped table.
     related: Vec<(String, String)>,
     losses: Vec<Loss>,
     doublings: Vec<Doubling>,
@@ -48,7 +48,7 @@ struct Loss {
     before: Contents,
     /// Rows were deleted. Otherwise only references were cleared.
     has_lost_rows: bool,
-    /// A statement has copied from the table while it lacked them.
+    /// A statement copied from the table while its rows were missing.
     was_read: bool,
 }
 
@@ -59,7 +59,7 @@ struct Doubling {
     before: Contents,
 }
 
-/// A statement that is about to run, and the tables that it may harm as they are now.
+/// A statement that is about to run, and the current contents of the tables that it may affect.
 pub(super) struct Watched {
     step: Step,
     tables: Vec<(String, Contents)>,
@@ -107,7 +107,7 @@ impl DropCheck {
         Ok(tables)
     }
 
-    /// To be called when the statement has succeeded.
+    /// Records the rows that a statement lost, restored or duplicated. Call this after it has succeeded.
     pub(super) fn after(
         &mut self,
         connection: &Connection,
@@ -178,13 +178,13 @@ impl DropCheck {
         self.losses.iter().find(|loss| loss.table == table)
     }
 
-    /// Returns the dropped table that could reach this one.
+    /// Returns the dropped table whose drop could affect `table`.
     fn cause(&self, table: &str) -> Option<&str> {
         let found = self.related.iter().find(|(related, _)| related == table);
         found.map(|(_, dropped)| dropped.as_str())
     }
 
-    /// Forgets the loss of a table whose rows would be gone now in any case.
+    /// Discards the loss of a table that was dropped or emptied, unless it was read while rows were missing.
     fn forgive(&mut self, table: &str) {
         self.losses.retain(|it| it.table != table || it.was_read);
     }
@@ -204,8 +204,8 @@ impl DropCheck {
         }
     }
 
-    /// Forgets the losses whose rows are back. A statement may have converted those that it wrote to `target` itself.
-    /// What a trigger writes must be equal, because it may be a blank row in place of the lost one.
+    /// Discards the losses whose rows have been restored. Rows written directly to `target` may have been converted. Rows written by
+    /// a trigger must be identical, because they could be blank replacements.
     fn settle(&mut self, connection: &Connection, target: Option<&str>) -> Result<(), Code> {
         for loss in std::mem::take(&mut self.losses) {
             let before = &loss.before;
@@ -222,7 +222,7 @@ impl DropCheck {
         Ok(())
     }
 
-    /// To be called after the last statement.
+    /// Fails if any rows are still lost or duplicated. Call this after the last statement.
     pub(super) fn finish(
         mut self,
         connection: &Connection,

@@ -15,7 +15,7 @@ use super::{RunError, Sql, engine_error};
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Code, Step};
 
-/// A client's connection has this among its settings once it has made a temporary object.
+/// The key that is added to a client's connection settings once it has created a temporary object.
 pub(super) const HAD_TEMPORARY: &str = "had_temporary_objects";
 
 /// SQLite closes `temp` when this setting changes. Both values mean a file, and neither statement reads the database.
@@ -25,10 +25,10 @@ const HIDDEN_VIRTUAL_TABLE: &CStr = c"
     SELECT m.name FROM sqlite_temp_schema t JOIN sqlite_schema m ON m.name = t.name COLLATE NOCASE
     WHERE t.type IN ('table', 'view') AND m.type = 'table' AND m.rootpage = 0";
 
-/// SQLite's words when `temp` has reached its bound.
+/// SQLite's error message when `temp` has reached its size limit.
 const FULL: &str = "database or disk is full";
 
-/// Temporary objects may take as much as their transaction may write.
+/// Returns the size limit of temporary objects, which equals that of their transaction.
 fn bytes_max(rules: Rules) -> usize {
     match rules {
         Rules::Request => TRANSACTION_BYTES_MAX,
@@ -57,7 +57,7 @@ impl Sql {
         self.open_temporary().map_err(RunError::Storage)
     }
 
-    /// Bounds `temp`, and notes that it must be closed. Call it before anything is written there.
+    /// Limits the size of `temp`, and marks it to be closed. Call this before anything is written to it.
     pub(super) fn open_temporary(&mut self) -> Result<(), EngineError> {
         if std::mem::replace(&mut self.has_temporary, true) {
             return Ok(());
@@ -84,12 +84,11 @@ impl Sql {
         Ok(())
     }
 
-    /// To be called when a statement has changed either schema while there may be temporary objects.
+    /// Fails if a temporary object hides a virtual table. Call this after a schema change while `temp` is in use.
     ///
-    /// SQLite finds the tables behind a search index by the index's name. If a temporary table hid that name, it would let
-    /// clients write to them.
+    /// SQLite finds a search index's shadow tables by the index's name. If that name were hidden, it would let clients write to them.
     pub(super) fn check_temporary(&mut self, statement: usize) -> Result<(), RunError> {
-        // Their facts may describe other tables and triggers.
+        // The facts of cached statements may now describe the wrong tables and triggers.
         self.cached.clear();
         let connection = &self.connection;
         let failed = |code| failure(connection, code, None, statement, "list temporary tables");
@@ -106,7 +105,7 @@ impl Sql {
         Err(coded(message, Code(Code::ERROR), statement))
     }
 
-    /// Adds to an error what temporary objects may have to do with it. `had_earlier`: the client made some in an earlier request.
+    /// Adds a hint about temporary objects to an error. `had_earlier` is true if an earlier request created some.
     pub(super) fn explain_temporary(&self, error: &mut SqlError, had_earlier: bool) {
         let message = &mut error.message;
         if self.has_temporary && message.starts_with(FULL) {

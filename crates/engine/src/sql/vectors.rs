@@ -1,9 +1,9 @@
 //! Protects the tables of libSQL's vector indexes, whose content libSQL trusts.
 //!
-//! An index `i` keeps its graph in the ordinary table `i_shadow`, one block for each row. `libsql_vector_meta_shadow` describes
-//! the layout of the blocks. libSQL does not validate a block, so a wrong number of neighbours makes it leave its memory.
-//! Clients therefore may not change the table of an existing index. A dump may create an index over existing tables, which are
-//! then validated here first. A dump also adds its indexes to the table of layouts, and after that all indexes are validated.
+//! An index `i` keeps its graph in the ordinary table `i_shadow`, one block for each row. `libsql_vector_meta_shadow` describes the
+//! layout of the blocks. libSQL does not validate a block, so a wrong number of neighbours causes an out-of-bounds access. Clients
+//! therefore may not change the table of an existing index. A dump may create an index over existing tables, which are then validated
+//! here first. A dump also adds its indexes to the table of layouts, and after that all indexes are validated.
 
 mod duplicates;
 
@@ -18,30 +18,30 @@ use tidemark_protocol::sql::{tokens, unquoted};
 use crate::ffi::{Code, Connection, Step};
 use crate::sql::authorizer::{Action, Verdict};
 
-/// How the name of an index's table ends.
+/// The suffix of a vector index's shadow table.
 const SHADOW: &str = "_shadow";
-/// What libSQL knows of all indexes.
+/// libSQL's metadata table, with the parameters of all vector indexes.
 const META: &str = "libsql_vector_meta_shadow";
 
-/// The function by which an index is one of vectors.
+/// The marker function that makes an index a vector index.
 pub(crate) const VECTOR_INDEX: &str = "libsql_vector_idx";
 
 /// What a statement does to tables that may belong to vector indexes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Touched {
-    /// The tables that it changes, in lower case.
+    /// The possible shadow tables that the statement changes, in lower case.
     changed: Vec<String>,
-    /// The index that it makes.
+    /// The index that the statement creates.
     made: Option<String>,
-    /// That index is one of vectors.
+    /// The created index is a vector index.
     is_of_vectors: bool,
-    /// It changes what the blocks of indexes are like.
+    /// The statement creates or inserts into the vector metadata table, which defines the block layouts.
     describes: bool,
 }
 
 impl Touched {
-    /// Notes an action. What libSQL does itself while a statement is compiled that makes or drops an index or its table
-    /// comes behind the action of that, but for `DROP INDEX`, where it comes before.
+    /// Records an authorizer action, ignoring libSQL's own writes to shadow tables. These follow the action that creates or drops an
+    /// index or its table, except for `DROP INDEX`, which they precede.
     pub(crate) fn note(&mut self, action: &Action<'_>, is_after_schema: bool) {
         let table = match action.code {
             c::SQLITE_DROP_INDEX => {
@@ -100,7 +100,7 @@ impl Touched {
         Ok(indexes(connection)?.into_iter().find(is_changed))
     }
 
-    /// A vector index that the statement has made or described, if it is not as its description says.
+    /// Returns a vector index whose blocks do not match its metadata, if the statement created it or added metadata.
     pub(crate) fn index_damaged(&self, connection: &Connection) -> Result<Option<String>, Code> {
         if !self.is_of_vectors && !self.describes {
             return Ok(None);
@@ -115,23 +115,23 @@ impl Touched {
     }
 }
 
-/// Whether a table is named like that of an index.
+/// Whether a table's name ends like that of a vector index's shadow table.
 fn is_shadow(table: &str) -> bool {
     let at = table.len().checked_sub(SHADOW.len());
     at.and_then(|at| table.get(at..))
         .is_some_and(|end| end.eq_ignore_ascii_case(SHADOW))
 }
 
-/// Whether an action inside of a running statement may be libSQL's deletion of a node.
+/// Whether an action inside of a running statement may be libSQL's deletion of a vector graph node.
 pub(crate) fn deletes_node(action: &Action<'_>) -> bool {
     action.code == c::SQLITE_DELETE && action.first.is_some_and(is_shadow)
 }
 
-/// A VACUUM at work. libSQL builds each index anew and describes it. Then it copies the old descriptions as well, without
-/// looking at their primary key, which damages that table. So the copy is left out.
+/// The authorizer during VACUUM. libSQL rebuilds each vector index and writes its metadata row. It then also copies the old rows
+/// without checking the primary key, which corrupts that table. So the copy is skipped.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Vacuum {
-    /// libSQL makes sure that the table is there before each description that it writes.
+    /// libSQL just ran CREATE TABLE for the metadata table, as it does before each new row that it writes.
     is_describing: bool,
 }
 
@@ -148,7 +148,7 @@ impl Vacuum {
 }
 
 fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
-    // A client may have made LIKE tell upper case from lower.
+    // Use `instr`, because a client may have made LIKE case-sensitive.
     let mut all = connection.prepare_internal(
         c"SELECT name, sql FROM sqlite_schema WHERE type = 'index' AND instr(lower(sql), 'libsql_vector_idx')",
     )?;
@@ -161,7 +161,7 @@ fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
     Ok(names)
 }
 
-/// Whether the definition of an index calls the function, and does not merely have its name in another.
+/// Whether an index's SQL calls `libsql_vector_idx`, rather than merely containing that name.
 pub(super) fn calls_marker(sql: &str) -> bool {
     let tokens: Vec<&str> = tokens(sql).map(|token| token.text).collect();
     let is_call = |three: &[&str]| {
@@ -170,7 +170,7 @@ pub(super) fn calls_marker(sql: &str) -> bool {
     tokens.windows(3).any(is_call)
 }
 
-/// Whether every block of an index is as its parameters say.
+/// Whether every block of a vector index matches the index's parameters.
 fn is_sound(connection: &Connection, index: &str) -> Result<bool, Code> {
     let Some(layout) = Layout::of(connection, index)? else {
         return Ok(false);
@@ -201,7 +201,7 @@ const EDGE_BYTES: u64 = 16;
 struct Layout {
     bytes: u64,
     neighbours_max: u64,
-    /// Bytes before the node's own vector, and of that.
+    /// The size of a block's header, which precedes the node's own vector.
     head_bytes: u64,
     vector_bytes: u64,
     /// Bytes of the vector of each neighbour. These follow the node's own, and the edges follow them.
@@ -209,11 +209,11 @@ struct Layout {
 }
 
 impl Layout {
-    /// That of an index. `None`: it has no sound description.
+    /// Reads the block layout of a vector index. Returns `None` if its metadata is missing or invalid.
     fn of(connection: &Connection, index: &str) -> Result<Option<Self>, Code> {
         let sql = c"SELECT metadata FROM main.libsql_vector_meta_shadow WHERE name = ?1";
         let mut parameters = match connection.prepare_internal(sql) {
-            // The first indexes of libSQL are described in another table.
+            // The table may be missing: early libSQL versions kept this metadata in another one.
             Err(Code(Code::ERROR)) => return Ok(None),
             prepared => prepared?,
         };
@@ -234,7 +234,7 @@ impl Layout {
         self.neighbour_offset(self.neighbours_max) + at * EDGE_BYTES
     }
 
-    /// From the parameters of an index: a byte that names each, and 64 bits, the lowest first.
+    /// Parses an index's parameters. Each is a tag byte followed by a little-endian 64-bit value.
     fn read(parameters: &[u8]) -> Option<Self> {
         const FORMAT: u8 = 1;
         const KIND: u8 = 3;

@@ -8,7 +8,7 @@ use tidemark_protocol::sql::{tokens, unquoted};
 
 use crate::ffi::{Code, Connection, Step};
 
-/// Views in one chain. 2 MiB of stack are enough for twice as many.
+/// The most views in one chain. A 2 MiB stack can take twice as many.
 pub(super) const CHAIN_MAX: usize = 2000;
 
 const COUNT: &CStr = c"SELECT (SELECT count(*) FROM sqlite_schema WHERE type = 'view')
@@ -19,7 +19,7 @@ const VIEWS: [&CStr; 2] = [
     c"SELECT name, sql FROM sqlite_schema WHERE type = 'view'",
 ];
 
-/// Whether the views of the database may form a longer chain than that.
+/// Whether the database's views may form a chain longer than `CHAIN_MAX`.
 pub(super) fn chain_is_too_long(connection: &Connection) -> Result<bool, Code> {
     let mut count = connection.prepare_internal(COUNT)?;
     count.step()?;
@@ -51,7 +51,7 @@ fn longest_chain(views: &[(String, String)]) -> usize {
         unresolved.push(read.len());
         read.into_iter().for_each(|view| readers[view].push(reader));
     }
-    // Level by level, from those that read no view.
+    // Sort topologically, level by level, starting with the views that read no other view.
     let mut level: Vec<usize> = (0..views.len()).filter(|at| unresolved[*at] == 0).collect();
     let (mut levels, mut left) = (0, views.len());
     while !level.is_empty() {
@@ -65,6 +65,6 @@ fn longest_chain(views: &[(String, String)]) -> usize {
             })
             .collect();
     }
-    // Those that name each other in a ring may all be in one chain.
+    // The remaining views depend on a cycle of names, so assume that they are all in one chain.
     levels + left
 }

@@ -10,20 +10,20 @@ use crate::Database;
 /// One scan closes at most this many databases. Each may sync several files, and the next scan waits for that.
 const CLOSED_MAX: usize = 1024;
 
-/// The rule for closing idle databases. Time is counted in *looks*, which are the calls of [`IdleRule::pick`].
+/// The rule for closing idle databases. Time is counted in scans, which are the calls of [`IdleRule::pick`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdleRule {
-    /// A database is closed after this many looks without use.
+    /// A database is closed after this many scans without use.
     pub looks_max: u64,
     /// At most this many databases stay open: the most recently used ones.
     pub open_max: usize,
 }
 
 impl IdleRule {
-    /// Picks the databases to close. `open` has the look before which each was last used, and `excess` is the part of them that
-    /// the node has no memory for.
+    /// Picks the databases to close. `open` has the number of the scan after each one's last use, and `excess` is the share of them
+    /// that the node has no memory for.
     ///
-    /// A database that was used since the last look stays open, because it would be reopened at once.
+    /// A database that was used since the last scan stays open, because it would be reopened at once.
     pub fn pick<T>(
         &self,
         now: u64,
@@ -47,7 +47,7 @@ impl IdleRule {
 /// When the owner's connection, or one of the readers, was last used.
 #[derive(Debug, Default)]
 pub(crate) struct LastUse(
-    /// The number of the scan that followed, or 0 if there is no such connection.
+    /// The number of the first idle scan after the last use, or 0 if no connection is open.
     AtomicU64,
 );
 

@@ -7,7 +7,7 @@
 //! The first mismatch marks the database as damaged for as long as it is open. It then answers no statement. It still applies
 //! committed transactions, because they hold whole pages and do not depend on the files.
 //!
-//! # Why a sound page never differs
+//! # Why an intact page never differs
 //!
 //! Each apply makes a new *version*. The table has the hashes of the newest version. For each page that a version
 //! replaced or cut off, it also has the hash from before.
@@ -42,9 +42,9 @@ use crate::files::HASHES;
 use crate::files::hash::{Change, PageHashes, page_hash};
 use crate::sabotage;
 
-/// Pages that change under one hold of the lock. Readers run on threads that others need.
+/// The most pages updated per lock acquisition, since waiting readers block threads that other work needs.
 const PAGES_AT_ONCE: usize = 1024;
-/// Hashes that are copied under one hold of the lock, for which the owner waits.
+/// The most hashes copied per lock acquisition, since the owner waits for the lock.
 const HASHES_AT_ONCE: usize = 16_384;
 /// The hash of a page that has no content: the lock page, or one beyond the end.
 const NO_PAGE: u64 = 0;
@@ -70,7 +70,7 @@ pub(crate) struct KnownHashes {
 /// The hashes of all versions that may be read.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    /// The hashes of the acknowledged state, whether it is identified or not.
+    /// The hashes of the applied state, even if it matches no known position.
     pub(crate) newest: PageHashes,
     version: Version,
     /// The hash that a page had before a version replaced it.
@@ -78,7 +78,7 @@ pub(crate) struct Table {
 }
 
 impl KnownHashes {
-    /// Makes a table that knows no page yet.
+    /// Creates an empty table.
     pub(crate) fn new(database: LocalId, directory: DiskPath) -> Self {
         Self {
             database,
@@ -166,7 +166,7 @@ impl KnownHashes {
         page: PageNo,
         into: &mut [u8],
     ) -> Result<(), Code> {
-        // SQLite takes the size of pages from the file's first bytes, past the WAL.
+        // SQLite reads the page size directly from the file's header, so another buffer size means a corrupt header.
         let Ok(into) = <&mut [u8; PAGE_SIZE]>::try_from(into) else {
             return Err(self.found("the header of main.db names another page size"));
         };
@@ -222,7 +222,7 @@ impl KnownHashes {
         if self.damage.set(cause.to_owned()).is_ok() {
             let (database, directory) = (self.database, self.directory.display());
             tracing::error!(%database, %directory, cause, "the files of a database are damaged");
-            // The next open then sees the damage. If the file stays, a read finds it again.
+            // Without the hash file, the next open rehashes and sees the damage. If removal fails, a read finds it again.
             let _ = self.directory.join(HASHES).remove_file();
         }
         Code(Code::DAMAGED)
@@ -251,7 +251,7 @@ impl Table {
         let count = u32::try_from(into.len()).expect("page numbers are 32 bits wide");
         let first = (PageNo(skipped + 1), Version::default());
         let last = (PageNo(skipped + count), Version::NEWEST);
-        // Backwards, so that the first version that replaced a page has the last word.
+        // Iterate backwards, so that the earliest version that replaced a page wins.
         for ((page, by), hash) in self.replaced.range(first..=last).rev() {
             if *by > version {
                 into[(page.0 - skipped - 1) as usize] = *hash;
@@ -268,9 +268,9 @@ impl Table {
 
     fn replace(&mut self, page: PageNo, hash: u64, version: Version) {
         let old = self.newest.get(page);
-        // No older snapshot reads a page that it does not have.
+        // A new page has no old hash to keep, since no older snapshot reads it.
         if old != NO_PAGE {
-            // Several transactions of one version may write the page. Readers know it as it was before the first.
+            // Several transactions of one version may write the page. Keep the hash from before the first.
             self.replaced.entry((page, version)).or_insert(old);
         }
         self.newest.set(page, hash);

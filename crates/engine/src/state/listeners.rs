@@ -1,10 +1,10 @@
-//! Tells listeners of the committed transactions that a copy applies.
+//! Notifies listeners of the committed transactions that a local copy of a database applies.
 //!
-//! Voters and replicas apply through the same owner, so a listener hears the same on both, and nothing uncommitted. It hears
-//! of a [`Batch`] before any reader sees it. So it has heard of every state that it can view, unless the copy *jumped*: it
-//! took an image, or was repaired. A listener knows a jump by a published position that its batches do not lead to.
+//! Voters and replicas apply through the same code, so a listener gets the same calls on both, and nothing uncommitted. It receives a
+//! [`Batch`] before any reader sees it. So it has received every state that it can view, unless the copy *jumped*: it was replaced by
+//! an image, or repaired. A listener detects a jump by a published position that its batches do not lead to.
 //!
-//! Listeners belong to the node and not to the open files. So they keep no database open, and outlive its sleep.
+//! Listeners belong to the node and not to the open files. So they keep no database open, and remain when an idle one closes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::error::EngineError;
 use crate::read::snapshot::Snapshot;
 use crate::state::shared::Shared;
 
-/// Both methods run on the owner's thread, while writes wait. They must be quick.
+/// Receives a database's applied transactions. Both methods block the database's writes, so they must be quick.
 pub trait Listener: Send + Sync + 'static {
     /// Readers are about to see these transactions.
     fn applying(&self, batch: &Arc<Batch>);
@@ -33,12 +33,12 @@ type List = Arc<Vec<Arc<dyn Listener>>>;
 #[derive(Default, derive_more::Debug)]
 #[debug("Listeners({count:?})")]
 pub struct Listeners {
-    /// Saves the lookup while nobody listens.
+    /// The number of listeners, to skip the lookup while there are none.
     count: AtomicUsize,
     by_database: RwLock<HashMap<LocalId, List>>,
 }
 
-/// Removes a listener when it is dropped. A call that has begun may still reach it.
+/// A guard that removes a listener when dropped. A notification in progress may still reach the listener.
 #[derive(derive_more::Debug)]
 #[debug("Listening({database:?})")]
 pub struct Listening {
@@ -80,7 +80,7 @@ impl Drop for Listening {
 }
 
 impl Database {
-    /// From now on the owner tells these listeners what it applies. Call it once, before the owner is used.
+    /// Sets the listeners that are notified of applied transactions. Call it once, before the owner is used.
     pub fn set_listeners(&self, listeners: &Arc<Listeners>) {
         self.shared()
             .listeners
@@ -88,20 +88,20 @@ impl Database {
         self.shared().publish_jump();
     }
 
-    /// Blocks until an apply that has begun has ended. A listener that was added before hears of all later ones.
+    /// Blocks until any running apply has ended. A listener added before this call is notified of all later applies.
     pub fn wait_for_apply(&self) {
         drop(self.shared().applying.lock());
     }
 }
 
 impl Shared {
-    /// Returns `None` if nobody listens to this database.
+    /// Returns this database's listeners, or `None` if it has none.
     pub(crate) fn listening(&self) -> Option<List> {
         let listeners = self.listeners.get().filter(|all| !all.is_empty())?;
         listeners.by_database.read().get(&self.id).cloned()
     }
 
-    /// Publishes the present position without a batch.
+    /// Notifies listeners of the current position, without the transactions that led to it.
     pub(crate) fn publish_jump(&self) {
         for listener in self.listening().iter().flat_map(|list| list.iter()) {
             listener.published(self.position());
@@ -112,7 +112,7 @@ impl Shared {
 /// Committed transactions that are applied at once, with the pages that they replace.
 #[derive(Debug)]
 pub struct Batch {
-    /// There is at least one.
+    /// Never empty.
     pub(crate) transactions: Vec<Transaction>,
     pub(crate) base_page_count: u32,
     /// The pages of the base state that are written or cut off, in order.
@@ -122,9 +122,9 @@ pub struct Batch {
 
 #[derive(Debug)]
 pub(crate) enum OldImages {
-    /// One for each replaced page.
+    /// The old content of each replaced page.
     Copied(Vec<u8>),
-    /// There are too many to copy.
+    /// A snapshot to read the old pages from, because there are too many to copy.
     Pinned(Box<Mutex<Snapshot>>),
 }
 
@@ -164,7 +164,7 @@ impl Batch {
         Ok(true)
     }
 
-    /// Returns the memory that it holds.
+    /// Returns the batch's memory use in bytes.
     pub fn bytes(&self) -> usize {
         let images = match &self.images {
             OldImages::Copied(images) => images.len(),
@@ -178,7 +178,8 @@ impl Batch {
         images + records + size_of_val(&*self.replaced)
     }
 
-    /// Whether it keeps the files open and the WAL from starting over. Then [`Self::old_page`] reads from disk.
+    /// Whether the batch holds a snapshot, which keeps the files open and the WAL from restarting. If so, [`Self::old_page`] reads
+    /// from disk.
     pub fn pins_snapshot(&self) -> bool {
         matches!(self.images, OldImages::Pinned(_))
     }

@@ -62,17 +62,17 @@ pub(crate) struct Shared {
 pub(crate) struct Located {
     pub(crate) position: Position,
     pub(crate) pages: u32,
-    /// Selects the known hashes of its pages.
+    /// The version of the page hashes that the snapshot's pages must match.
     pub(crate) version: Version,
 }
 
 #[derive(Debug, Default)]
 struct Visible {
-    /// The acknowledged position; `None` while unidentified.
+    /// The applied position, or `None` while the files match no known position.
     position: Option<Position>,
-    /// Pages of the acknowledged state.
+    /// The page count of the applied state.
     pages: u32,
-    /// Newest last. One whose dirty pages are gone has only its key.
+    /// Recent WAL snapshots, newest last. An entry keeps only its key once its dirty pages have been released.
     snapshots: VecDeque<(WalKey, Option<Located>)>,
     /// The dirty pages of the newest snapshot.
     dirty: DirtyPages,
@@ -80,12 +80,12 @@ struct Visible {
     injecting: bool,
     /// Counts the calls of `record`.
     records: u64,
-    /// Readers that wait for the next record.
+    /// The number of readers that wait for the next call of `record`.
     waiting: usize,
     branch_view: Option<BranchView>,
 }
 
-/// Announces a change of the WAL until it is dropped.
+/// A guard that marks the WAL as being changed, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Injecting<'s>(&'s Shared);
 
@@ -164,7 +164,7 @@ impl Shared {
         self.visible.lock().branch_view.replace(branch_view)
     }
 
-    /// Pages of the acknowledged state.
+    /// Returns the page count of the applied state.
     pub(crate) fn pages(&self) -> u32 {
         self.visible.lock().pages
     }
@@ -176,7 +176,7 @@ impl Shared {
         Injecting(self)
     }
 
-    /// Whether the files lack applied pages.
+    /// Whether some applied pages are only in memory.
     pub(crate) fn has_dirty_pages(&self) -> bool {
         !self.visible.lock().dirty.is_empty()
     }
@@ -307,8 +307,7 @@ mod tests {
         shared.locate(key).map(|(located, _)| located)
     }
 
-    /// At stake: readers run on the threads of consensus, and the owner may hold the files for as long as a slow disk
-    /// takes to sync them.
+    /// Readers share threads with consensus, so they must not wait for a checkpoint's sync on a slow disk.
     #[test]
     fn a_reader_waits_for_a_record_and_not_for_the_checkpoint_behind_it() {
         let directory = TempDir::new().expect("a directory");
@@ -332,7 +331,7 @@ mod tests {
             );
             drop(checkpoint);
         });
-        // What is never recorded is waited for until the owner is done.
+        // A reader whose snapshot is never recorded waits until the owner has finished changing the WAL.
         let injecting = shared.inject();
         std::thread::scope(|threads| {
             let reader = threads.spawn(|| locate(&shared, WalKey::at(7, 12)));

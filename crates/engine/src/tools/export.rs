@@ -45,12 +45,12 @@ impl Database {
         if shared.is_damaged() {
             return Err(damaged().into());
         }
-        // One transaction, so one snapshot.
+        // The export ran in one transaction, so this position describes all of it.
         Ok(reader.position().ok_or_else(damaged)?)
     }
 }
 
-/// Writes what the connection sees, in one transaction, which stays open.
+/// Dumps the database in one read transaction, which is left open.
 fn dump(
     sql: &mut Sql,
     options: &DumpOptions,

@@ -65,7 +65,7 @@ fn advise(copy: &SchemaCopy, statements: &[&str]) -> Result<IndexAdvice, RunErro
     let mut created = Vec::new();
     for sql in statements {
         for index in best_indexes(copy, sql)? {
-            // It stays, so that the next statement does not get the same one.
+            // Keep the index in the schema copy, so that it is not suggested again for the next statement.
             let statement = index.statement(&copy.unused_name(&index.name())?);
             copy.rows(&statement)?;
             created.push((index.table, statement));
@@ -96,7 +96,7 @@ fn best_indexes(copy: &SchemaCopy, sql: &str) -> Result<Vec<Index>, RunError> {
     Ok(best.used)
 }
 
-/// What the planner makes of a statement when it has further indexes.
+/// The result of planning a statement with candidate indexes: those that were used, and the plan's cost.
 struct Trial {
     used: Vec<Index>,
     cost: u64,

@@ -29,7 +29,7 @@ mod wal;
 pub use stored::Stored;
 use wal::Frames;
 
-/// How well SQLite's own structures are looked at.
+/// How thoroughly SQLite checks its own structures.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Depth {
     /// `PRAGMA quick_check`.
@@ -40,19 +40,19 @@ pub enum Depth {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inspection {
-    /// Where its content stands, if it is anywhere.
+    /// The position that matches the content's checksum, if any.
     pub position: Option<Position>,
-    /// The last position that the journal has, whatever the content is at.
+    /// The journal's last position, which may differ from the content's.
     pub noted: Option<Position>,
     pub pages: u32,
-    /// Pages of the main file that are not looked at, because the WAL has newer ones.
+    /// The number of pages in the main file that are not checked, because the WAL has newer versions.
     pub covered: u32,
-    /// In the order of the files.
+    /// The problems found, file by file.
     pub findings: Vec<Finding>,
 }
 
-/// Looks at the database in `directory`, which nobody may have open. Reads all of it; needs room for a copy of it there
-/// while its WAL is not empty.
+/// Inspects the database in `directory`, which must be closed. Reads all of it. If its WAL is not empty, the directory needs free
+/// space for a temporary copy.
 pub fn inspect(directory: &DiskPath, id: LocalId, depth: Depth) -> Inspection {
     let mut seen = Inspection {
         position: None,
@@ -110,7 +110,7 @@ fn look(directory: &DiskPath, id: LocalId, depth: Depth, seen: &mut Inspection) 
     if length % PAGE_SIZE as u64 != 0 {
         let expected = format!("whole pages of {PAGE_SIZE} bytes");
         let finding = Finding::damage(&main_path, length, format!("{length} bytes"), expected);
-        // A checkpoint that was broken off while it made the file longer.
+        // If the WAL has frames, an interrupted checkpoint can explain the partial page.
         seen.findings.push(if frames.newest.is_empty() {
             finding
         } else {
@@ -154,7 +154,7 @@ fn look(directory: &DiskPath, id: LocalId, depth: Depth, seen: &mut Inspection) 
     structure(seen, directory, &main_path, &content, depth)
 }
 
-/// Which position the content is at; and whether that is the one that it should be at.
+/// Finds the content's position in the journal, and reports if there is none or transactions are missing.
 fn identify(
     seen: &mut Inspection,
     survey: Option<&Survey>,
@@ -182,7 +182,7 @@ fn identify(
     };
     let missing = entries.len() - 1 - at;
     let Some(tail) = &frames.tail else {
-        // The journal is written first: the last injection may not have begun.
+        // One missing entry is normal: the journal is written before the WAL.
         if missing > 1 {
             seen.findings
                 .push(behind(wal_path, frames.end, entries, at));
@@ -190,10 +190,9 @@ fn identify(
         return;
     };
     match missing {
-        // Everything is there, and what else is in the WAL was no part of any state: of an injection that was killed,
-        // and of which later ones have written over the beginning.
+        // No transaction is missing. The WAL's tail is left over from a killed write, whose start later writes overwrote.
         0 => seen.findings.push(tail.clone().unfinished()),
-        // The last injection is not.
+        // Only the last write to the WAL is missing.
         1 => seen.findings.push(tail.clone()),
         _ => {
             seen.findings.push(Finding {
@@ -216,7 +215,7 @@ fn behind(wal_path: &DiskPath, end: u64, entries: &[Position], at: usize) -> Fin
     )
 }
 
-/// What SQLite itself says of the content.
+/// Runs SQLite's integrity check on the content.
 fn structure(
     seen: &mut Inspection,
     directory: &DiskPath,
@@ -228,7 +227,7 @@ fn structure(
     let checked = if content.frames.newest.is_empty() {
         main_path
     } else {
-        // A file of this name is worthless to everybody else.
+        // Merge the WAL into a scratch copy. Nothing relies on a leftover file of this name.
         if let Err(error) = content.write(&beside) {
             let _ = beside.remove_file(); // it may be that there is no room
             let found = format!("no room or no way for a copy that SQLite could look at: {error}");
@@ -275,7 +274,7 @@ impl Content {
                     let offset = u64::from(page.0 - 1) * PAGE_SIZE as u64;
                     let read = self.main.read_exact_at(&mut image, offset);
                     match read {
-                        // Nobody ever writes it: the file may not reach there yet.
+                        // The lock-byte page is never written, so the file may end before it.
                         Err(error)
                             if page == LOCK_PAGE
                                 && error.kind() == io::ErrorKind::UnexpectedEof =>

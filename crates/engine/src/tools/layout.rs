@@ -46,7 +46,7 @@ struct Declared {
     id: i64,
     column: Column,
     default: Option<String>,
-    /// The place in the primary key from 1, or 0.
+    /// The column's 1-based position in the primary key, or 0.
     key_place: i64,
 }
 
@@ -91,7 +91,7 @@ impl Scratch {
     }
 
     fn read_defaults(&self, declared: &mut [Declared], is_strict: bool) -> Result<(), String> {
-        // No record lacks the first column.
+        // Every stored row has the first column, so its default is never needed.
         let later = declared.iter_mut().skip(1);
         let (mut columns, mut sql) = (Vec::new(), "CREATE TABLE t(x".to_owned());
         for it in later {

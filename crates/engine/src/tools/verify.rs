@@ -13,24 +13,24 @@ use crate::database::Database;
 use crate::error::EngineError;
 use crate::files::hash::page_hash;
 
-/// Bytes a second that are read at most.
+/// The maximum read rate of a verification, in bytes per second.
 pub const VERIFY_RATE: u64 = 256 << 20;
-/// Longest that it may take: what is larger than the two allow is verified while the node does not run.
+/// The time limit of a verification. A database that is too large for it must be verified with the node stopped.
 pub const VERIFY_WAIT: Duration = Duration::from_secs(100);
-/// Pages between two looks at the time.
+/// Pages between two checks of the clock.
 const SLICE_PAGES: u32 = 1024;
 
-/// It could not be found out whether a database is what its position says.
+/// A verification could not be completed, so it is unknown whether the database is intact.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum VerifyError {
-    /// The files failed, or the content is at no known position.
+    /// Storage failed, or the content matches no known position.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// Somebody has it read already: a second time would only slow both down.
+    /// Another verification is running. A second one would only slow both down.
     #[error("database {database} is being verified already")]
     Busy { database: LocalId },
-    /// It would take too long at the rate at which pages are read. Nothing was read.
+    /// The database is too large to read within the time limit. Nothing was read.
     #[error(
         "database {database} has {pages} pages, too many to be read in {within:?}; stop the node and look at its files"
     )]
@@ -39,7 +39,7 @@ pub enum VerifyError {
         pages: u32,
         within: Duration,
     },
-    /// It takes too long.
+    /// The time limit was reached while reading.
     #[error("database {database}: {read} of {pages} pages read in {within:?}")]
     Slow {
         database: LocalId,
@@ -49,7 +49,7 @@ pub enum VerifyError {
     },
 }
 
-/// Says that it has ended, however it does.
+/// Clears the `verifying` flag when dropped.
 struct Verifying<'a>(&'a AtomicBool);
 
 impl Drop for Verifying<'_> {

@@ -275,7 +275,7 @@ fn a_column_keeps_its_type_while_it_has_a_vector_index() {
         assert!(message.contains("vector index near"), "{message}");
         assert!(message.contains("drop the index first"), "{message}");
     }
-    // libSQL itself refuses a type that is no vector's.
+    // libSQL itself rejects a non-vector type.
     let message = node.refused(&format!("{ALTER} TEXT"));
     assert!(message.contains("index near"), "{message}");
     node.commit(&format!("{ALTER} f32_blob(2) NOT NULL"));
@@ -286,7 +286,7 @@ fn a_column_keeps_its_type_while_it_has_a_vector_index() {
     node.commit("INSERT INTO t(a) VALUES (vector('[1,2,3]'))");
 }
 
-/// At stake: a table that is larger than a transaction may be could no longer be altered.
+/// If every ALTER rewrote the table, a table above the transaction size limit could not be altered.
 #[test]
 fn a_table_whose_values_stay_is_not_written_again() {
     let mut node = with(
@@ -393,7 +393,7 @@ fn an_ordinary_rename_writes_no_row() {
     }
 }
 
-/// At stake: a reader's FTS5 remembers the index as it was at the last check.
+/// A reader's FTS5 may cache the index from the last integrity check. That must not be reported as corruption.
 #[test]
 fn the_check_finds_no_damage_in_a_search_index_that_has_changed() {
     let mut node = with(

@@ -30,7 +30,7 @@ fn a_write_is_invisible_until_acknowledged() {
         node.try_read(&[statement("SELECT * FROM t")]),
         Err(ReadError::Sql(_))
     ));
-    // The owner itself sees it and goes on from there.
+    // The owner connection sees its uncommitted write, and builds on it.
     let inserted = node.execute("INSERT INTO t VALUES(1),(2)").0.unwrap();
     assert_eq!(inserted.header().base, created.header().next);
 
@@ -117,7 +117,7 @@ fn several_statements_are_one_transaction() {
     assert_eq!(rows.statements[3].columns, ["n"]);
     assert_eq!(rows.integer(), 3);
     assert_eq!(transaction.unwrap().header().next.seq, Seq(1));
-    // A failure anywhere takes everything back.
+    // A failure in any statement rolls back all of them.
     let failing = [
         statement("INSERT INTO t VALUES(9)"),
         statement("INSERT INTO nope VALUES(1)"),

@@ -1,4 +1,4 @@
-//! Readers of an empty database see its stand-in, and never the empty state again.
+//! Readers of a branch without pages see its branch view, and never the empty state again.
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ impl StatePages for InMemory {
     }
 }
 
-/// What is at stake: a reader keeps pages of the state before in its cache, or a replica is sent what was not committed.
+/// A reader must not keep cached pages of the previous state, and a replica must not be sent uncommitted pages.
 #[test]
 fn readers_see_the_branch_view_until_the_files_have_a_transaction() {
     let mut parent = Node::new();

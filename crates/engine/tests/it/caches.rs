@@ -1,10 +1,10 @@
-//! What is told of caches: other tests of this process add to it, and nobody takes away.
+//! Cache metrics. Other tests in this process also increase the counters, so only lower bounds are checked.
 
 use tidemark_engine::{CacheFigures, cache_figures};
 
 use crate::support::{Node, Rows, soon, statement};
 
-/// More than a connection keeps to itself.
+/// Enough reads to make a connection publish its local counters.
 const READS: u64 = 200;
 
 #[test]
@@ -33,7 +33,7 @@ fn statements_that_are_read_again_and_pages_that_stay_are_hits() {
     } = cache_figures();
     assert!(statement_hits - before.statement_hits >= READS - 1);
     assert!(statement_misses - before.statement_misses > READS);
-    // Root of the schema or of the table, each time.
+    // Each read hits the root page of the schema or of the table.
     assert!(page_hits - before.page_hits >= READS);
     assert!(page_misses > before.page_misses);
 }

@@ -1,4 +1,4 @@
-//! The catalogue as a database: what is read of its changes is what it is as a whole.
+//! Reading the catalogue incrementally must give the same result as reading all of it.
 
 use tidemark_catalogue::changes::CHANGES_SCHEMA;
 use tidemark_catalogue::settings::{BOOKMARK_KEY, PRIMARY_REGION};
@@ -7,7 +7,7 @@ use tidemark_protocol::{LocalId, Value};
 
 use crate::support::{Node, soon, with};
 
-/// Changes on record at most.
+/// Maximum number of changes that the catalogue retains.
 const KEPT_MAX: i64 = 1024 + 255;
 
 fn read(node: &Node, mut reader: CatalogueReader) -> CatalogueReading {
@@ -64,7 +64,7 @@ fn insert(node: &mut Node, number: u64) {
     let sql = "INSERT INTO databases(uuid, name, created_at, replicated) VALUES (?, ?, 'now', 1)";
     let params = vec![
         Value::Text(id.to_string()),
-        // Names come back.
+        // Names are reused.
         Value::Text(format!("name {}", number % 50)),
     ];
     commit(node, sql, params);
@@ -91,7 +91,7 @@ fn reading_changes_gives_what_reading_everything_gives() {
             .wrapping_add(1);
         let name = format!("name {}", number % 50);
         let name = || vec![Value::Text(name.clone())];
-        // Whoever has the name makes way.
+        // Delete any database that already has the name.
         commit(&mut node, "DELETE FROM databases WHERE name = ?", name());
         insert(&mut node, number);
         if random >> 62 == 0 {
@@ -101,7 +101,7 @@ fn reading_changes_gives_what_reading_everything_gives() {
         if random >> 61 == 1 {
             commit(&mut node, "DELETE FROM databases WHERE name = ?", name());
         }
-        // Not after each: several changes are read at once, of one database too.
+        // Read only sometimes, so that one read covers several changes, even to the same database.
         if random >> 60 < 6 {
             take_changes(&node, &mut known);
             assert_same(&known, &whole(&node));

@@ -19,7 +19,7 @@ impl Client {
         }
     }
 
-    /// Runs a text on a reader, or at the owner if it writes.
+    /// Runs SQL on a reader, or on the owner connection if it writes.
     fn try_run(&mut self, node: &mut Node, sql: &str) -> Result<Rows, String> {
         let (statements, mut rows) = ([statement(sql)], self.sink());
         let ran = match node.database.read(&statements, &soon(), &mut rows) {
@@ -61,7 +61,7 @@ fn counters_are_those_of_the_client() {
     bob.run(node, "INSERT INTO t(a) VALUES('c'), ('d'), ('e')");
     assert_eq!(ada.run(node, COUNTERS).text(), "2 2 2");
     assert_eq!(bob.run(node, COUNTERS).text(), "5 3 3");
-    // A request without a connection sees nobody's.
+    // A request without a connection sees no client's counters.
     assert_eq!(node.execute(COUNTERS).1.text(), "0 0 0");
     assert_eq!(node.read(COUNTERS).1.text(), "0 0 0");
 
@@ -142,7 +142,7 @@ fn switches_hold_on_readers_and_at_the_owner() {
     assert_eq!(node.read("SELECT count(*) FROM c").1.integer(), 1);
 }
 
-/// The owner turns switches back when SQLite has committed and the database cannot be read yet.
+/// The owner connection resets a client's settings after SQLite has committed, when the database cannot be read yet.
 #[test]
 fn every_setting_is_turned_back_behind_a_change_of_the_schema() {
     let node = &mut Node::new();
@@ -165,7 +165,7 @@ fn every_setting_is_turned_back_behind_a_change_of_the_schema() {
     assert_eq!(node.owner.failure(), None);
 }
 
-/// SQLite's own way to turn it back leaves a `like()` that no schema may contain.
+/// Resetting this PRAGMA through SQLite leaves a `like()` that no schema may contain.
 #[test]
 fn case_sensitive_like_leaves_nothing_for_other_clients() {
     let mut node = Node::new();
@@ -187,7 +187,7 @@ fn case_sensitive_like_leaves_nothing_for_other_clients() {
     assert_eq!(node.read(sensitive).1.integer(), 0);
 }
 
-/// Migrations have the PRAGMA in their middle. Ignored, it lets DROP TABLE delete the rows that refer to the table.
+/// Migrations have `PRAGMA foreign_keys=off` in the middle. If it were ignored, DROP TABLE would cascade to child rows.
 #[test]
 fn a_file_turns_foreign_keys_off_outside_of_its_own_transactions() {
     for (before, children) in [("SELECT 1;", 1), ("BEGIN; COMMIT;", 1), ("BEGIN;", 0)] {

@@ -1,6 +1,6 @@
-//! The long part of a checkpoint, beside the owner.
+//! A background thread copies the WAL to the database file while the owner connection writes.
 //!
-//! At stake: a moment in each second in which nobody can write; and pages that are lost because somebody could.
+//! Checkpoints must not stall writes, and concurrent writes must not lose pages.
 
 use std::fs;
 use std::sync::{Arc, Barrier};
@@ -15,11 +15,11 @@ use crate::crash::{
 };
 use crate::support::{Node, Random};
 
-/// Name of the threads that stop at the points below.
+/// Name of the threads that pause at the fail points below.
 const STOPS: &str = "a copier that stops";
 
-/// Runs a copier that stops before it copies and before it syncs the database file, each time twice at `stop`: when it is
-/// there and when it may go on.
+/// Runs a copier that pauses before it copies and before it syncs the database file. Each pause waits twice on `stop`: to signal
+/// arrival, and to resume.
 fn run_with_stops(copier: Copier, stop: &Arc<Barrier>) -> JoinHandle<Copied> {
     for point in ["engine-before-copy", "engine-after-copy"] {
         let stop = Arc::clone(stop);
@@ -35,7 +35,7 @@ fn run_with_stops(copier: Copier, stop: &Arc<Barrier>) -> JoinHandle<Copied> {
     thread.spawn(move || copier.run()).unwrap()
 }
 
-/// What is left of the database file when the power fails: of each page what was `synced` or what was written since.
+/// Simulates a power failure: each page of the database file keeps either its `synced` or its current content.
 fn lose_pages(file: &DiskPath, synced: &[u8], random: &mut Random) {
     let mut bytes = fs::read(file).unwrap();
     for (now, before) in bytes
@@ -48,8 +48,8 @@ fn lose_pages(file: &DiskPath, synced: &[u8], random: &mut Random) {
     fs::write(file, bytes).unwrap();
 }
 
-/// Every other time a reader stays, and keeps the copier from some pages. When none does, the WAL starts over while the
-/// copier is still there.
+/// In every other round an open reader keeps the copier from copying some pages. In the other rounds the WAL restarts while the
+/// copier is still running.
 #[test]
 fn writes_go_on_while_the_wal_is_copied_and_the_power_may_fail() {
     let scenario = fail::FailScenario::setup();
@@ -118,14 +118,14 @@ fn writes_go_on_while_the_wal_is_copied_and_the_power_may_fail() {
     scenario.teardown();
 }
 
-/// With what SQLite gets wrong: a WAL that starts over beside a checkpoint.
+/// Covers a race that SQLite gets wrong: the WAL restarts during a checkpoint.
 #[test]
 fn nothing_is_lost_between_copiers_and_a_wal_that_starts_over() {
     let mut random = Random(37);
     let (mut node, mut log) = new_node();
     let mut copying: Option<JoinHandle<Copied>> = None;
     let (mut writes, mut copied, mut started_over) = (0, 0, 0);
-    // How often threads meet is theirs to decide.
+    // The races depend on scheduling, so loop until each has occurred often enough.
     while writes < 1500 || copied <= 20 || started_over <= 20 {
         writes += 1;
         assert!(
@@ -157,7 +157,7 @@ fn nothing_is_lost_between_copiers_and_a_wal_that_starts_over() {
         node.owner.copied(copying.join().unwrap()).unwrap();
     }
     assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
-    // Opened again, the pages are hashed: nothing in memory hides what the files lack.
+    // Reopen, so that the pages are hashed from disk and no cache hides a lost page.
     let want = node.owner.position();
     let mut node = node.reopen();
     assert_eq!(node.owner.position(), want);

@@ -1,6 +1,6 @@
-//! What a crash leaves behind, and whether the database finds its feet again.
+//! Crash recovery.
 //!
-//! At stake: serving a state that is none, or losing the way back to one.
+//! A database must never serve an inconsistent state, and must always be able to recover a consistent one.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ use crate::support::{Node, Random, id, statement};
 const FILES: [&str; 4] = ["main.db", "main.db-wal", "positions", "hashes"];
 pub(crate) const WAL_HEADER_BYTES: u64 = 32;
 pub(crate) const WAL_FRAME_BYTES: u64 = 24 + 4096;
-/// A journal's header and its first entry, which are never written but whole and synced.
+/// Size of a journal's header and first entry, which are always written whole and synced.
 pub(crate) const JOURNAL_BYTES_MIN: u64 = 48;
 
 /// A copy of a database's files as they are now: what a process killed at this moment leaves.
@@ -45,7 +45,7 @@ fn flip(path: &DiskPath, offset: usize) {
     let mut bytes = fs::read(path).unwrap();
     bytes[offset] ^= 0x40;
     fs::write(path, bytes).unwrap();
-    // The clock of files is coarse, and may not have moved since the last checkpoint.
+    // Change the modification time explicitly: it is coarse, and may not have advanced since the last checkpoint.
     fs::File::open(path)
         .unwrap()
         .set_modified(std::time::UNIX_EPOCH)
@@ -66,7 +66,7 @@ pub(crate) fn write(node: &mut Node, random: &mut Random) -> Transaction {
 
 pub(crate) fn new_node() -> (Node, Vec<Transaction>) {
     let mut node = Node::new();
-    // The padding makes it large enough for stored hashes.
+    // The padding makes the database large enough for stored hashes.
     let first = node.commit(
         "CREATE TABLE t(a INTEGER PRIMARY KEY, b); CREATE TABLE n(n); INSERT INTO n VALUES(0);
          CREATE TABLE padding AS SELECT zeroblob(270000)",
@@ -97,13 +97,13 @@ fn a_killed_process_loses_no_acknowledged_transaction() {
             assert_eq!(copy.owner.position(), node.owner.position(), "step {step}");
             assert_eq!(copy.owner.durable(), node.owner.durable(), "step {step}");
             assert_eq!(copy.read("PRAGMA integrity_check").1.text(), "ok");
-            // And it can go on from there.
+            // The recovered copy accepts writes.
             copy.commit("UPDATE n SET n = -1");
         }
     }
 }
 
-/// Where the copy stands, and that replaying the log from its durable position leads to `want`.
+/// Checks that replaying `log` brings the copy to `want`. Returns its position at open, and its final content.
 pub(crate) fn recover(
     copy: &DiskPath,
     log: &[Transaction],
@@ -193,7 +193,7 @@ fn a_power_loss_is_repaired_from_the_log() {
     assert!(found.0 > 0 && found.1 > 0, "{found:?}");
 }
 
-/// The replay may be asked for checkpoints, and die. It starts again where it started.
+/// A replay that checkpoints and then crashes must restart from its original position.
 #[test]
 fn a_replay_that_is_interrupted_starts_again() {
     let (mut node, mut log) = new_node();
@@ -202,8 +202,8 @@ fn a_replay_that_is_interrupted_starts_again() {
          INSERT INTO t SELECT i, zeroblob(3000) FROM n",
     ));
     node.bytes();
-    // Each touches a page of its own, so that no state but the last can come about by accident: a
-    // transaction that writes every page makes any content its own, and replay rightly says so.
+    // Each update touches a different page, so that only the last state's checksum can match. A transaction that wrote every page
+    // would produce its own state from any content.
     for row in 1..=30 {
         log.push(node.commit(&format!(
             "UPDATE t SET b = randomblob(3000) WHERE a = {row}"
@@ -231,7 +231,7 @@ fn a_replay_that_is_interrupted_starts_again() {
     assert!(bytes == node.bytes());
 }
 
-/// The replayed transaction has fewer pages than the first page of the later state counts.
+/// The replayed transaction's page count is lower than the count on page 1 of the later state.
 #[test]
 fn a_crash_during_a_replay_leaves_files_that_the_next_replay_repairs() {
     let (mut node, _) = new_node();
@@ -244,7 +244,7 @@ fn a_crash_during_a_replay_leaves_files_that_the_next_replay_repairs() {
     cut(&copy.join("positions"), JOURNAL_BYTES_MIN);
     let mut replaying = Node::open(&copy);
     assert_eq!(replaying.owner.replay(&log[0]).unwrap(), None);
-    // A purge of the log asks for this at any time.
+    // A log purge can request a checkpoint at any time.
     replaying
         .owner
         .checkpoint(CheckpointMode::Truncate)
@@ -338,7 +338,7 @@ fn a_crash_between_any_two_steps_leaves_the_state_before_or_after() {
         let (copies, path) = (copies.clone(), node.path.clone());
         let thread = std::thread::current().id();
         fail::cfg_callback(point, move || {
-            // Other tests of this process pass here too.
+            // Ignore other tests' threads, which hit this fail point too.
             if std::thread::current().id() == thread {
                 copies.lock().unwrap().push((point, killed(&path)));
             }

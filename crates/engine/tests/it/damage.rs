@@ -1,4 +1,4 @@
-//! Bits that flip in the files of an open database. At stake: a wrong row, a transaction that spreads it, and a false alarm.
+//! Bit flips in the files of an open database must not reach a row or a transaction. Intact files must raise no alarm.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -49,9 +49,9 @@ fn no_read_is_answered_from_a_damaged_page() {
     for file in FILES {
         for (text, sql) in [
             ("balance=1", BALANCE),
-            // SQLite would read these pages past its cache.
+            // SQLite would bypass its cache to read overflow pages.
             ("overflow=1", "SELECT v FROM t WHERE id = 3"),
-            // It would report the page as a row.
+            // `quick_check` would report the corrupt page in a row instead of failing.
             ("balance=1", "PRAGMA quick_check"),
             ("SQLite format 3", BALANCE),
         ] {
@@ -213,7 +213,7 @@ fn sound_files_raise_no_alarm_under_writes_checkpoints_and_old_snapshots() {
                         .unwrap();
                 }
             }
-            // Its files stay until the other threads have ended.
+            // Return the node, so that its files exist until the other threads have ended.
             node
         });
         let written = writer.join();
@@ -223,7 +223,7 @@ fn sound_files_raise_no_alarm_under_writes_checkpoints_and_old_snapshots() {
     });
 }
 
-/// At stake: a voter that restarts before the repair could not open the database, and would not start.
+/// A copy marked as damaged must still open, or a voter that restarts before the repair could not start.
 #[test]
 fn marked_copy_still_opens_after_a_replay() {
     let mut node = Node::new();

@@ -62,7 +62,7 @@ fn images_that_snapshots_keep_count_against_the_budget() {
     assert!(node.database.has_dirty_pages());
 }
 
-/// Such a snapshot reads only the database file, so SQLite starts the WAL over beside it. Its hashes must stay known.
+/// A snapshot taken after a full checkpoint does not stop SQLite from restarting the WAL. Its page hashes must stay available.
 #[test]
 fn snapshot_outlives_the_restart_of_the_wal() {
     let mut node = counter(8);

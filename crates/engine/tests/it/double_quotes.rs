@@ -69,7 +69,7 @@ fn the_setting_refuses_them_in_every_kind_of_statement() {
         let message = node.refused(sql);
         assert!(message.starts_with(REFUSAL), "{sql}: {message}");
     }
-    // The string that the schema has already stands in nobody's way.
+    // The double-quoted string that is already in the schema causes no error.
     let mut node = node.reopen();
     node.commit(r#"INSERT INTO "p" ("id") VALUES (2); ALTER TABLE "p" ADD "c" CHECK ("c" > 0)"#);
     assert_eq!(
@@ -101,7 +101,7 @@ fn the_setting_is_part_of_the_database_and_holds_for_cached_statements() {
     assert_eq!(replica.read(QUERY).1.integer(), 1);
 }
 
-/// At stake: SQLite compiles a cached statement again by itself, while it runs.
+/// The setting must also apply when SQLite recompiles a cached statement while running it.
 #[test]
 fn a_cached_statement_is_refused_once_its_column_is_gone() {
     let (mut node, mut other) = (Node::new(), Node::new());
@@ -155,7 +155,7 @@ fn setting_it_changes_the_schemas_version_and_needs_that_right() {
     );
     assert!(node.execute(&format!("EXPLAIN {REFUSE}")).0.is_none());
 
-    // Watched queries run again when it changes.
+    // The schema version must change, so that watched queries run again.
     let version = node.read("PRAGMA schema_version").1.integer();
     node.commit(REFUSE);
     assert!(node.read("PRAGMA schema_version").1.integer() > version);

@@ -1,4 +1,4 @@
-//! Exports: what a database holds as text, and the same again out of that text.
+//! Exporting a database as SQL and importing that SQL must reproduce the database.
 
 mod portable;
 pub(crate) mod random;
@@ -39,7 +39,7 @@ fn export(node: &Node) -> String {
     text
 }
 
-/// These statements between the lines that begin and end an export.
+/// Wraps `statements` in an export's header and trailer lines.
 fn framed(statements: &str) -> String {
     use tidemark_protocol::dump::{FIRST_LINE, LAST_LINE, SECOND_LINE};
 
@@ -63,7 +63,7 @@ fn import(node: &mut Node, text: &str) {
     node.owner.apply_pending(made.seq).unwrap();
 }
 
-/// One of every kind, and names and values that need care.
+/// A database with every kind of schema object, and with names and values that need escaping.
 fn with_everything() -> Node {
     let mut node = Node::new();
     // Refers to a table that comes later.
@@ -180,7 +180,7 @@ fn with_everything() -> Node {
 /// Queries that together show all of a database, each of one column of text without line ends.
 fn questions(node: &Node) -> Vec<String> {
     let mut questions = vec![
-        // As SQLite writes it down, `IF NOT EXISTS` is gone. White space at the end of a text may differ.
+        // SQLite stores the SQL without `IF NOT EXISTS`. Trailing white space may differ, so it is trimmed.
         "SELECT hex(type || '|' || name || '|' || tbl_name || '|' || rtrim(sql, char(10) || ' */'))
          FROM sqlite_schema WHERE sql NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'
          ORDER BY type, name"
@@ -228,12 +228,12 @@ fn answers(node: &Node, questions: &[String]) -> Vec<String> {
     questions.iter().map(of).collect()
 }
 
-/// Whether the `sqlite3` program is there.
+/// Whether the `sqlite3` program is installed.
 fn has_shell() -> bool {
     tidemark_skip::is_installed("sqlite3")
 }
 
-/// Runs SQL in the `sqlite3` program, which must like all of it.
+/// Runs SQL in the `sqlite3` program. Panics on any error.
 fn shell(file: &DiskPath, sql: &str) -> String {
     let mut process = Command::new("sqlite3")
         .args(["-batch", "-bail"])
@@ -275,7 +275,7 @@ fn an_export_makes_the_same_database_again() {
         text,
         "and that one's export is the same text"
     );
-    // What is in it works: triggers, views, counters.
+    // The imported triggers, views and AUTOINCREMENT counters work.
     copy.commit("INSERT INTO shown(name) VALUES('new')");
     assert_eq!(
         copy.read("SELECT count(*) FROM log WHERE what = '; END'")
@@ -413,11 +413,11 @@ fn parts_of_a_database_are_exported_as_asked() {
 
 #[test]
 fn counters_are_exported_with_their_tables_and_only_with_them() {
-    // The word alone makes no counter.
+    // The word "autoincrement" in a string creates no counter.
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a DEFAULT 'autoincrement'); INSERT INTO t VALUES(1)");
     import(&mut Node::new(), &export(&node));
-    // Counters outlive the last table that had one, and are not there where the text is read.
+    // `sqlite_sequence` outlives the last AUTOINCREMENT table, but does not exist in the importing database.
     node.commit(
         "CREATE TABLE gone(id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO gone VALUES(7)",
     );
@@ -443,7 +443,7 @@ fn counters_are_exported_with_their_tables_and_only_with_them() {
     assert_eq!(copy.read(counters).1.text(), "one5 t'wo61");
 }
 
-/// Data alone goes where other tables count, and where the same ones may be further.
+/// A data-only export may be imported into a database that has other AUTOINCREMENT counters, or higher ones.
 #[test]
 fn no_counter_is_lowered_or_lost_where_data_alone_is_read() {
     let schema = "CREATE TABLE ahead(id INTEGER PRIMARY KEY AUTOINCREMENT, a);
@@ -468,13 +468,13 @@ fn no_counter_is_lowered_or_lost_where_data_alone_is_read() {
                     (SELECT * FROM sqlite_sequence ORDER BY name)";
     assert_eq!(copy.read(counters).1.text(), "ahead300 behind21 other7");
 
-    // Read again, it changes nothing more than its rows do.
+    // A second import leaves the counters unchanged.
     copy.commit("DELETE FROM ahead; DELETE FROM behind");
     import(&mut copy, &text);
     assert_eq!(copy.read(counters).1.text(), "ahead300 behind21 other7");
 }
 
-/// libSQL's index of vectors refers to rows by rowid, as do indexes for full text without the text.
+/// libSQL's vector index refers to rows by rowid, as do full-text indexes that do not store the text.
 #[test]
 fn an_index_for_search_finds_the_same_rows_after_an_export() {
     let mut node = Node::new();
@@ -495,7 +495,7 @@ fn an_index_for_search_finds_the_same_rows_after_an_export() {
     import(&mut copy, &export(&node));
     assert_eq!(found(&copy), ["brine", "brine"]);
 
-    // One table takes its index along, also where others have one.
+    // A single-table export includes the table's index, and imports even into a database that has another vector index.
     let options = DumpOptions {
         tables: vec!["movie".to_owned()],
         ..DumpOptions::default()
@@ -506,7 +506,7 @@ fn an_index_for_search_finds_the_same_rows_after_an_export() {
     assert_eq!(other.read(nearest).1.text(), "brine");
 }
 
-/// A schema that is there already keeps its indexes: by triggers, or by being rebuilt.
+/// A data-only import updates the existing indexes, through triggers or by rebuilding them.
 #[test]
 fn rows_alone_fill_the_indexes_that_are_there() {
     let schema = "CREATE TABLE page(id INTEGER PRIMARY KEY, body, is_public);
@@ -549,7 +549,7 @@ fn rows_alone_fill_the_indexes_that_are_there() {
     assert_eq!(copy.read(nearest).1.text(), "b");
 }
 
-/// Rows of a kibibyte.
+/// A database with `count` rows of 1 KiB.
 fn with_rows(count: u32) -> Node {
     let mut node = Node::new();
     node.commit(&format!(
@@ -599,7 +599,7 @@ fn an_export_ends_when_nobody_wants_it_and_at_its_deadline() {
     assert!(matches!(ended, Err(ExportError::Unwanted)), "{ended:?}");
 
     let deadline = Instant::now() + Duration::from_millis(50);
-    // Who reads it never gets on.
+    // A consumer that stalls until the deadline.
     let (_reader, gets_on) = mpsc::channel::<()>();
     let slow = move |_| {
         let left = deadline.saturating_duration_since(Instant::now());

@@ -63,7 +63,7 @@ fn math_outside_of_a_domain_or_of_no_number_is_null() {
     assert_eq!(rows, [[Value::Real(3.0)]]);
 }
 
-/// What `.dump` of SQLite's shell calls since 3.50 for texts with control characters.
+/// Since 3.50, `.dump` in SQLite's shell uses `unistr()` for texts with control characters.
 #[test]
 fn unistr_makes_characters_of_escapes() {
     let mut node = Node::new();
@@ -91,7 +91,7 @@ fn unistr_makes_characters_of_escapes() {
     assert_eq!(node.read(sql).1.integer(), 1);
 }
 
-/// The library's own one counts the bytes of its separators with 32 bits, and writes past its buffer.
+/// libSQL's built-in `concat_ws` counts the bytes of its separators with 32 bits, and writes past its buffer.
 #[test]
 fn concat_ws_is_right_and_bounded() {
     let mut node = Node::new();
@@ -110,7 +110,7 @@ fn concat_ws_is_right_and_bounded() {
     );
 }
 
-/// Its value is the address of a table of functions, and with two arguments it sets one.
+/// `fts3_tokenizer` returns the address of a function table, and with two arguments sets that address.
 #[test]
 fn fts3_tokenizer_is_refused_in_every_form() {
     let mut node = Node::new();
@@ -130,7 +130,7 @@ fn fts3_tokenizer_is_refused_in_every_form() {
     );
 }
 
-/// It lets the schema be written to.
+/// `tidemark_defensive(0)` would make the schema writable.
 #[test]
 fn what_our_own_statements_alone_may_call_is_refused() {
     let mut node = Node::new();
@@ -140,7 +140,7 @@ fn what_our_own_statements_alone_may_call_is_refused() {
     node.refused("CREATE TABLE t(a, b AS (tidemark_defensive(0)))");
 }
 
-/// SQLite looks whether its schema is the newest only for some messages.
+/// SQLite checks for a stale schema only after some kinds of error.
 #[test]
 fn a_reader_that_has_not_seen_a_change_of_schema_does_not_refuse_what_it_allows() {
     let mut node = Node::new();

@@ -4,7 +4,7 @@ use tidemark_protocol::Value;
 
 use crate::support::{Node, with};
 
-/// SQLite compiles a kept statement again for each new pattern, and after each change of the schema.
+/// SQLite compiles a cached statement again for each new pattern, and after each change of the schema.
 #[test]
 fn a_statement_runs_as_often_as_it_is_sent() {
     let mut node = Node::new();
@@ -29,7 +29,7 @@ fn a_statement_runs_as_often_as_it_is_sent() {
     }
 }
 
-/// What lies side by side takes no more stack than one of it.
+/// Many sibling elements need no more stack than one.
 #[test]
 fn wide_schemas_and_statements_are_not_taken_for_deep_ones() {
     let mut node = Node::new();
@@ -73,7 +73,7 @@ fn a_refusal_leaves_nothing_behind_for_the_next_statement() {
     }
 }
 
-/// Each of these ends the process, or writes past its memory, in the library that is built in.
+/// Without the guards, each of these statements crashes the bundled libSQL or overflows a buffer.
 #[test]
 fn what_exhausts_the_stack_or_sqlites_numbers_is_refused() {
     let mut node = Node::new();
@@ -115,7 +115,7 @@ fn what_exhausts_the_stack_or_sqlites_numbers_is_refused() {
     node.commit("INSERT INTO t499 VALUES(1)");
     assert_eq!(node.read("SELECT a FROM t0").1.integer(), 1);
 
-    // Balanced, so that the depth of the expression is none to speak of.
+    // Builds a balanced sum, so that the expression stays shallow.
     fn sum(from: u32, to: u32) -> String {
         match to - from {
             1 => format!("sum(a+{from})"),
@@ -150,7 +150,7 @@ fn views_may_read_from_each_other_in_a_chain_of_2000() {
     assert_eq!(node.read("SELECT x FROM v1999").1.integer(), 1);
     let message = node.refused("CREATE VIEW more AS SELECT * FROM v1999");
     assert!(message.starts_with("more than 2000 views"), "{message}");
-    // Those beside the chain do not count.
+    // Views outside the chain do not count towards the limit.
     node.commit("CREATE VIEW beside AS SELECT * FROM v0; CREATE VIEW alone AS SELECT 2");
     // In an open transaction the statement is undone alone.
     node.begin();

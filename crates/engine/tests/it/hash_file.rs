@@ -31,7 +31,7 @@ fn change(node: &mut Node, row: u32) {
     ));
 }
 
-/// Changes `main.db` as a failing disk does: its time stays.
+/// Corrupts `main.db` as a failing disk does, without changing its modification time.
 fn silently(directory: &DiskPath, damage: impl FnOnce(&File)) {
     let main = File::options()
         .write(true)
@@ -46,7 +46,7 @@ fn rot(directory: &DiskPath, offset: u64) {
     silently(directory, |main| main.write_all_at(b"rot", offset).unwrap());
 }
 
-/// After a kill, the node opens at its position without seeing a damaged page.
+/// Checks that after a kill the node opens without reading all pages: a corrupt page goes unnoticed.
 #[track_caller]
 fn check_opens_unread(node: &Node) {
     let (_home, copy) = killed(&node.path);
@@ -124,7 +124,7 @@ fn hashes_do_not_count_without_the_frames_that_were_copied() {
     change(&mut node, 2);
     let (copied, in_main) = (node.owner.copier().unwrap().run(), node.owner.position());
     assert_eq!(check_opens_truly(&node, cut_wal(1)), in_main);
-    // The WAL starts over before the owner hears of the copier, and the content returns to that of the stored hashes.
+    // The WAL restarts before the owner gets the copier's result, and the content returns to that of the stored hashes.
     node.commit("UPDATE t SET b = zeroblob(3000) WHERE a <= 2");
     assert_eq!(
         node.owner.position().unwrap().checksum,

@@ -41,7 +41,7 @@ fn pending_transactions_outlast_the_connection_and_an_open_one_keeps_it() {
     assert_eq!(node.reopen().owner.position(), Some(tip));
 }
 
-/// At stake: a writer that knows an old page 1, and so gives out pages that are in use.
+/// A writer with a stale page 1 would allocate pages that are in use.
 #[test]
 fn a_connection_that_an_apply_opens_sees_what_was_applied() {
     let mut node = Node::new();
@@ -98,7 +98,7 @@ fn readers_of_large_schemas_close_once_others_fill_the_pool() {
     assert!((schema_bytes..3 * schema_bytes).contains(&used), "{used}");
 }
 
-/// At stake: a voter that ends because it cannot apply a committed transaction, and a WAL that SQLite deletes.
+/// The apply must succeed, or the voter would exit. And SQLite must not delete the WAL.
 #[test]
 fn a_file_that_is_damaged_while_no_connection_is_open_still_takes_transactions() {
     for content in [&[][..], &[0xff; 8192]] {

@@ -1,5 +1,4 @@
-//! Files that are looked at while nobody has them open: whatever byte of them changes is found, and what a crash
-//! leaves is not taken for damage.
+//! Offline inspection of a database's files: any changed byte is detected, and what a crash leaves is not reported as damage.
 
 use tidemark_engine::{CheckpointMode, Depth, Inspection, Severity, inspect};
 use tidemark_host::{DiskPath, TempDir};
@@ -20,14 +19,14 @@ fn damage(seen: &Inspection) -> Vec<&DiskPath> {
     damage.map(|finding| &finding.path).collect()
 }
 
-/// Rows, some of them in the WAL alone; an index, to be compared with its table.
+/// A database with rows, some only in the WAL, and an index to check against its table.
 fn filled() -> Node {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a INTEGER PRIMARY KEY, b, c); CREATE INDEX i ON t(abs(b))");
     for _ in 0..40 {
         node.commit("INSERT INTO t(b, c) VALUES(random() >> 1, randomblob(3000))");
     }
-    // From the beginning of an empty WAL: behind its end lies nothing of before.
+    // Truncate the WAL, so that no stale frames follow its end.
     node.owner.checkpoint(CheckpointMode::Truncate).unwrap();
     for _ in 0..10 {
         node.commit("INSERT INTO t(b, c) VALUES(random() >> 1, randomblob(3000))");
@@ -60,7 +59,7 @@ fn what_a_kill_leaves_is_sound_and_at_the_position_it_was() {
     };
     let seen = check(&node);
     assert!(seen.covered > 0 && seen.pages > seen.covered, "{seen:?}");
-    // A WAL that starts over has frames of before behind its end.
+    // A restarted WAL has stale frames after its end.
     node.owner.checkpoint(CheckpointMode::Restart).unwrap();
     check(&node);
     node.commit("INSERT INTO t(b, c) VALUES(1, 2)");
@@ -71,7 +70,7 @@ fn what_a_kill_leaves_is_sound_and_at_the_position_it_was() {
     check(&node);
 }
 
-/// Of a WAL that a process was writing to when it was killed the last transaction may be there in part.
+/// A process that is killed while writing the WAL may leave a partial last transaction.
 #[test]
 fn a_last_transaction_that_is_cut_anywhere_is_unfinished_and_an_earlier_one_is_damage() {
     let mut node = filled();
@@ -101,8 +100,8 @@ fn a_last_transaction_that_is_cut_anywhere_is_unfinished_and_an_earlier_one_is_d
     assert!(damage(&seen).contains(&&wal), "{seen:?}");
 }
 
-/// A transaction that was killed midway, and a shorter one written over its beginning after the next start: the rest of
-/// the first has the salt of now, and a checksum that follows on nothing.
+/// A kill leaves a partial transaction, and after the restart a shorter one overwrites its beginning. The leftover frames have the
+/// current salt, but break the checksum chain.
 #[test]
 fn frames_of_a_killed_transaction_behind_the_end_are_unfinished() {
     let node = filled();
@@ -164,14 +163,14 @@ fn any_byte_that_changes_is_found_in_its_file() {
             if good.is_empty() {
                 continue;
             }
-            // Pages of the main file that the WAL covers are read by nobody.
+            // Skip the main file: pages that have a newer version in the WAL are never read.
             if with_wal && name == "main.db" {
                 continue;
             }
             let mut offsets: Vec<usize> = (0..150)
                 .map(|_| usize::try_from(random.below(good.len() as u64)).unwrap())
                 .collect();
-            // Every byte of headers, and of the last frame's and entry's.
+            // Also every byte of the file's header, and of the last frame's header or the last entry.
             offsets.extend(0..good.len().min(100));
             let last = good
                 .len()

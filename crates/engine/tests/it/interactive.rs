@@ -1,4 +1,4 @@
-//! A transaction that stays open between calls: what its client sees, and what nobody else does.
+//! Interactive transactions, which stay open between calls. Only their own client sees their changes.
 
 use tidemark_engine::{CheckpointMode, ExecuteError, Options};
 use tidemark_protocol::{PageNo, Rights, Transaction};
@@ -41,7 +41,7 @@ fn counted(node: &Node) -> i64 {
     node.read("SELECT count(*) FROM t").1.integer()
 }
 
-/// Nobody else may see what could still be undone, and what is committed is one record like any other.
+/// Uncommitted changes are invisible to other readers, and the commit makes one ordinary transaction record.
 #[test]
 fn changes_are_its_own_until_it_ends() {
     let mut node = Node::new();
@@ -59,7 +59,7 @@ fn changes_are_its_own_until_it_ends() {
     );
     assert_eq!(counted(&node), 0);
     assert!(node.owner.is_interactive());
-    // The files are read beside it, as another voter may ask.
+    // Pages can be read while the transaction is open, since another voter may request them.
     let mut page = Box::new([0; 4096]);
     node.owner.page(PageNo(1), &mut page).expect("there is one");
     assert_eq!(&page[..6], b"SQLite");
@@ -80,7 +80,7 @@ fn changes_are_its_own_until_it_ends() {
     assert_eq!(node.execute("SELECT count(*) FROM t").1.integer(), 2);
 }
 
-/// As SQLite has it: a client may go on after a refusal, and knows what is left.
+/// As in SQLite, only the failed statement is rolled back, and the transaction continues.
 #[test]
 fn refused_statement_is_undone_alone() {
     let mut node = Node::new();
@@ -135,7 +135,7 @@ fn more_than_a_refusal_ends_it() {
     assert_eq!(node.execute("SELECT count(*) FROM t").1.integer(), 0);
 }
 
-/// With a cache too small for what is changed, pages go out and come back, across savepoints too.
+/// The changes exceed the cache, so pages are spilled and read back, also across savepoints.
 #[test]
 fn savepoints_bring_back_what_was_there() {
     let mut node = Node::with(&Options {
@@ -185,7 +185,7 @@ fn savepoints_bring_back_what_was_there() {
     assert!(refused.starts_with(TRANSACTION), "{refused}");
 }
 
-/// Whatever else changes the database is right, and the transaction is over: it rests on what is no more.
+/// Any other change to the database succeeds and aborts the open transaction, whose base state is gone.
 #[test]
 fn other_work_on_the_files_ends_it() {
     let mut node = Node::new();
@@ -212,7 +212,7 @@ fn other_work_on_the_files_ends_it() {
     }
 }
 
-/// What is deferred to the end can be mended there.
+/// After a deferred constraint fails the commit, the client can still fix the violation.
 #[test]
 fn foreign_keys_that_are_violated_at_the_end_keep_it_open() {
     let mut node = Node::new();

@@ -1,4 +1,4 @@
-//! What listeners hear of a copy.
+//! The notifications that listeners receive about a local copy of a database.
 
 use std::sync::{Arc, Weak};
 

@@ -125,7 +125,7 @@ fn no_statement_makes_a_schema_larger_than_its_pool() {
             "{refusal}"
         );
     }
-    // Small steps are measured only now and then.
+    // When the schema grows in small steps, its size is measured only occasionally.
     let grow = |it| {
         node.try_execute(&[statement(&format!(
             "CREATE VIEW x{it} AS SELECT '{}'",
@@ -223,7 +223,7 @@ fn regular_expressions_and_their_results_keep_to_the_memory_of_statements() {
         node.try_read(&[statement(&format!("SELECT {}", all.join(", ")))])
     };
     patterns(3).unwrap();
-    // The cache makes room for a pattern that takes all there is.
+    // The cache evicts other patterns for one that needs all its memory.
     node.read(r"SELECT 'a' REGEXP '[0-9]{100}'");
     node.read(r"SELECT 'a' REGEXP '\w{200}'");
     assert!(matches!(
@@ -231,7 +231,7 @@ fn regular_expressions_and_their_results_keep_to_the_memory_of_statements() {
         Err(ReadError::Answer(AnswerLimit::Memory))
     ));
     assert!(options.budget.pattern_bytes.used() <= MIB);
-    // Without the count this would end as a value that is too long.
+    // Without memory accounting, this would fail later, because the value is too long.
     let long = "SELECT regexp_replace(printf('%.*c', 1000000, 'a'), '(a+)', replace(hex(zeroblob(100)), '00', '$1'))";
     let refusal = node
         .try_read(&[statement(long)])

@@ -1,6 +1,6 @@
-//! Requests that begin with `PRAGMA foreign_keys=off`: migrations that make a table anew.
+//! Requests that begin with `PRAGMA foreign_keys=off`: migrations that rebuild a table.
 //!
-//! At stake: dropping a table deletes its rows first, and with foreign keys on takes along what refers to them.
+//! DROP TABLE first deletes the table's rows. With foreign keys on, that cascades to child rows.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -31,7 +31,7 @@ fn children(node: &Node) -> i64 {
     node.read("SELECT count(*) FROM child").1.integer()
 }
 
-/// Whether a row that refers to none is refused, as it should between all requests.
+/// Asserts that an orphan row is rejected: foreign keys must be on between requests.
 #[track_caller]
 fn assert_enforced(node: &mut Node) {
     let message = node.refused("INSERT INTO child VALUES(99, 99)");
@@ -102,7 +102,7 @@ fn elsewhere_than_at_the_head_it_does_nothing() {
         format!("SELECT 1; PRAGMA foreign_keys=off; {REBUILD}"),
         format!("PRAGMA foreign_keys; SELECT 1; PRAGMA foreign_keys=off; {REBUILD}"),
         format!("PRAGMA foreign_keys=off; PRAGMA foreign_keys=on; {REBUILD}"),
-        // Not a word that turns anything off.
+        // `yes` does not turn foreign keys off.
         format!("PRAGMA foreign_keys=yes; {REBUILD}"),
     ] {
         let mut node = with_family();
@@ -115,7 +115,7 @@ fn elsewhere_than_at_the_head_it_does_nothing() {
 #[test]
 fn a_statement_compiled_before_does_not_remember_the_switch() {
     let mut node = with_family();
-    // Compiled with foreign keys, and kept.
+    // This statement is compiled with foreign keys on, and cached.
     node.commit("DELETE FROM parent WHERE id = 1");
     assert_eq!(children(&node), 2);
     let texts = [
@@ -128,7 +128,7 @@ fn a_statement_compiled_before_does_not_remember_the_switch() {
     let made = made.expect("it writes").header().next;
     node.owner.apply_pending(made.seq).expect("flushed");
     assert_eq!(children(&node), 2);
-    // Compiled without, and kept.
+    // This statement was cached with foreign keys off, and must cascade again.
     node.commit("DELETE FROM parent WHERE id = 2");
     assert_eq!(children(&node), 0);
 }
@@ -180,7 +180,7 @@ fn whatever_fails_the_next_request_has_foreign_keys_again() {
         assert_eq!(node.owner.tip(), before, "{text}");
         assert_enforced(&mut node);
     }
-    // Nothing but the switch.
+    // A request with only the PRAGMA.
     let (nothing, _) = node.execute("PRAGMA foreign_keys=off");
     assert!(nothing.is_none());
     assert_enforced(&mut node);

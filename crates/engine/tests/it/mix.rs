@@ -3,7 +3,7 @@
 //! that what it sees is exactly the state its position names; and a second database fed with the
 //! acknowledged transactions in merged runs, which must end up with the same bytes.
 //!
-//! At stake: a reader that sees a write which is lost later, a position that lies, a copy that differs.
+//! Detects reads of writes that are later lost, wrong positions, and diverging copies.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! A read transaction that stays open: one state for its client, and no end to the WAL for as long as it lives.
+//! A pinned read transaction: its client sees one snapshot, and the WAL cannot restart while it is open.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ fn read(pinned: &mut Pinned, sql: &str) -> Result<i64, ReadError> {
     })
 }
 
-/// What it answers must be true together, however long its client takes; and a checkpoint must come to its end afterwards.
+/// All reads of the transaction see one snapshot, however long it lasts. Afterwards a checkpoint must complete.
 #[test]
 fn one_state_is_seen_until_it_is_dropped() {
     const COUNT: &str = "SELECT count(*) FROM t";
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a)");
     let mut pinned = Pinned::begin(&node.database).unwrap();
-    // It takes its state with the first statement, not before.
+    // The snapshot is taken at the first statement.
     let first = node.commit("INSERT INTO t VALUES(1)");
     assert_eq!(pinned.position(), None);
     assert_eq!(read(&mut pinned, COUNT).unwrap(), 1);
@@ -37,14 +37,14 @@ fn one_state_is_seen_until_it_is_dropped() {
     drop(pinned);
     let report = node.owner.checkpoint(CheckpointMode::Restart).unwrap();
     assert_eq!(report.durable, node.owner.position(), "{report:?}");
-    // Its reader serves others, with nothing left of it.
+    // The connection is reused for other reads, with no state left from the transaction.
     assert_eq!(node.read(COUNT).1.integer(), 2);
     let mut again = Pinned::begin(&node.database).unwrap();
     assert_eq!(read(&mut again, COUNT).unwrap(), 2);
 }
 
-/// The owner goes on with what it began, so it has to know what was set up; and whoever has seen nothing may go on upon any
-/// state.
+/// On the first write the owner connection continues the transaction, so every savepoint that took effect must be recorded. A
+/// transaction that has read nothing may continue on any state.
 #[test]
 fn a_savepoint_is_never_interrupted_after_it_took_effect() {
     let node = Node::new();

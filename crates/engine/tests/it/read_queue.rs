@@ -1,4 +1,4 @@
-//! ReadQueue of long reads: room beside those that never end, and an end for those that nobody waits for.
+//! The queue of long reads: endless reads do not starve others, and abandoned reads are cancelled.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::support::{Node, Rows, statement};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Counts to `last` when it is its turn.
+/// Runs a query that counts to `last`, through the read queue.
 async fn count(database: Arc<Database>, last: u64, deadline: Duration) -> Result<i64, ReadError> {
     count_after(Duration::ZERO, database, last, deadline).await
 }
@@ -45,7 +45,7 @@ async fn count_after(
     outcome.expect("the read does not panic")
 }
 
-/// However few readers there are, down to two.
+/// Holds for any limit of two or more readers.
 #[tokio::test]
 async fn endless_reads_leave_room_for_others_until_their_callers_go() {
     for readers_max in [2, 3, 8] {
@@ -57,7 +57,7 @@ async fn endless_reads_leave_room_for_others_until_their_callers_go() {
         for _ in 0..readers_max + 4 {
             endless.spawn(count(Arc::clone(&node.database), u64::MAX, 4 * PATIENCE));
         }
-        // Once this is refused, all places are taken that last.
+        // Once this read is refused, all permits for long reads are taken.
         let long = || {
             count(
                 Arc::clone(&node.database),
@@ -91,7 +91,7 @@ async fn the_last_places_for_requests_are_not_for_reads_that_would_wait() {
     };
     let (noisy, quiet) = (Node::with(&options), Node::with(&options));
     let mut endless = pin!(count(Arc::clone(&noisy.database), u64::MAX, 4 * PATIENCE));
-    // One poll takes the only lasting permit.
+    // One poll takes the only permit for long reads.
     assert!(timeout(Duration::ZERO, &mut endless).await.is_err());
     let requests = &options.budget.requests;
     let _others = requests.reserve_anyway(Holder::NODE, requests.size() - 10);

@@ -33,7 +33,7 @@ fn a_read_over_its_steps_is_stopped_and_can_be_tried_elsewhere() {
         "{result:?}"
     );
     assert_eq!((rows.statements.len(), rows.resets > 0), (0, true));
-    // A short one fits, again and again: steps are counted per request.
+    // A short read succeeds any number of times: steps are counted per request.
     for _ in 0..2000 {
         node.database
             .read(
@@ -83,7 +83,7 @@ fn a_run_past_its_deadline_is_stopped() {
     node.commit("INSERT INTO t VALUES(2)");
 }
 
-/// Waits in the middle of a row for a word from the test.
+/// A sink that blocks in the middle of a row until the test signals.
 struct Slow {
     reached: mpsc::Sender<()>,
     run_in_transaction: mpsc::Receiver<()>,
@@ -128,7 +128,7 @@ fn readers_are_bounded_and_waited_for() {
             matches!(result, Err(ReadError::Busy { readers_max: 1 })),
             "{result:?}"
         );
-        // Writes and even a checkpoint go on; the reader holds the WAL's start, no more.
+        // The open reader blocks neither writes nor a checkpoint. It only keeps the WAL from restarting.
         node.commit("INSERT INTO t VALUES(2)");
         let report = node.owner.checkpoint(CheckpointMode::Truncate).unwrap();
         assert!(report.busy && report.durable.is_none(), "{report:?}");
@@ -214,7 +214,7 @@ fn a_directory_is_opened_once() {
     assert!(tidemark_engine::Database::open(&path, id(), &Options::default()).is_err());
     assert_eq!(Arc::strong_count(&database), 1);
     drop(database);
-    // The temporary directory went with the node; opening makes a new one.
+    // The temporary directory was removed with the node; opening makes a new one.
     tidemark_engine::Database::open(&path, id(), &Options::default()).unwrap();
     std::fs::remove_dir_all(&path).unwrap();
 }
@@ -275,7 +275,7 @@ fn what_is_too_large_fails_cleanly() {
     assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
 }
 
-/// Each value keeps to its bound, and there is room for one of them, but not for all that a statement can name.
+/// Each value is within the size limit and fits in memory, but all values of the statement together do not.
 #[test]
 fn a_statement_that_would_take_all_memory_fails_and_the_next_is_done() {
     let budget = Budget::new(Sizes {
@@ -304,7 +304,7 @@ fn a_statement_that_would_take_all_memory_fails_and_the_next_is_done() {
     assert_eq!(node.read("SELECT length(a) FROM t").1.integer(), 60_000_000);
 }
 
-/// What one client asked for in vain must not cost another his write: neither refused, nor with rows that are not his.
+/// One client's failed write must neither fail the next client's write nor leak rows into it.
 #[test]
 fn next_write_is_done_however_the_one_before_it_was_refused_while_it_ran() {
     let text = "x".repeat(400);
@@ -326,7 +326,7 @@ fn next_write_is_done_however_the_one_before_it_was_refused_while_it_ran() {
     };
     let mut written = 0;
     for (rest, control, rows_max, expected) in [
-        // Few rows, so that it is not too large before.
+        // Few rows, so that the size limit is not reached first.
         ("WHERE i % 200 = 0", within(50), None, "deadline"),
         ("WHERE i % 200 = 0", steps, None, "steps"),
         ("LIMIT 5000 RETURNING a", soon(), Some(100), "rows"),
@@ -365,7 +365,7 @@ fn apply_refuses_what_does_not_fit_and_changes_nothing() {
     let result = follower.owner.apply(std::slice::from_ref(&two));
     assert!(matches!(result, Err(ApplyError::Base { .. })), "{result:?}");
 
-    // A record that promises another content: as if this copy had diverged before.
+    // A record whose pages do not give its checksum, as if this copy had diverged earlier.
     let mut pages = tidemark_protocol::TransactionBuilder::new();
     let (page, image) = three.page(three.page_count() - 1);
     let mut image = *image;
@@ -393,7 +393,7 @@ fn apply_refuses_what_does_not_fit_and_changes_nothing() {
         "{result:?}"
     );
 
-    // One's own transactions in hand come first.
+    // An apply is rejected while the follower has pending transactions of its own.
     follower.execute("INSERT INTO t VALUES(7)");
     let result = follower.owner.apply(std::slice::from_ref(&three));
     assert!(

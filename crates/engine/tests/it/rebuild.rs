@@ -1,4 +1,4 @@
-//! A copy made anew from the pages of another.
+//! Rebuilding a copy of a database from the pages of another copy.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -127,7 +127,7 @@ fn a_rebuild_needs_no_old_database() {
     assert_eq!(opened.owner.page_hashes(), hashes);
 }
 
-/// What a resync needs: the damaged copy's own pages and hashes, though it serves nobody.
+/// A damaged copy serves no reads, but still provides its pages and hashes, which a resync needs.
 #[test]
 fn a_damaged_copy_still_tells_its_pages() {
     let mut source = filled();
@@ -159,7 +159,7 @@ impl PageSource for Counted {
     }
 }
 
-/// At stake: the peer gives up while gigabytes are copied, and each try begins with the same copy.
+/// If the local pages were copied first, the peer would time out on a large database, on every retry.
 #[test]
 fn old_pages_are_copied_when_the_peer_has_sent_everything() {
     let source = filled();

@@ -1,4 +1,4 @@
-//! What is refused, and in which words.
+//! The statements that are rejected, and their error messages.
 
 use tidemark_engine::{Limits, Options, ReadError};
 
@@ -62,7 +62,7 @@ const OF_TRANSACTIONS: [&str; 8] = [
     "ROLLBACK TO s",
 ];
 
-/// The owner's refusal, which must be that of a reader too.
+/// Returns the owner connection's error message for `sql`, and checks that a reader gives the same.
 fn refused(node: &mut Node, sql: &str) -> String {
     let message = node.refused(sql);
     match node.try_read(&[statement(sql)]) {
@@ -136,7 +136,7 @@ fn with_d1s_limits_refusals_are_d1s_in_its_words() {
         let message = refused(&mut node, sql);
         let begins = "To execute a transaction, please use the state.storage.transaction()";
         assert!(message.starts_with(begins), "{sql}: {message}");
-        // D1 adds neither code nor place to this one.
+        // D1 adds neither an error code nor an offset to this message.
         assert!(message.ends_with("write coalescing."), "{sql}: {message}");
     }
     for sql in ["VACUUM", "VACUUM INTO '/tmp/x'"] {

@@ -1,4 +1,4 @@
-//! What a client may not do, it does not, whatever SQL it sends.
+//! No SQL lets a client exceed its rights.
 
 use tidemark_engine::ExecuteError;
 use tidemark_protocol::{Right, Rights, Rules};
@@ -6,7 +6,7 @@ use tidemark_protocol::{Right, Rights, Rules};
 use crate::dump::random::Recipe;
 use crate::support::{Node, Rows, soon, stamp, statement};
 
-/// The right that is missing for this text, if it is refused for one. Nothing may be written then.
+/// Runs `text` with `rights`. If it is refused, checks that nothing was written and returns the missing right.
 fn lacks(node: &mut Node, rights: Rights, text: &str) -> Option<Right> {
     let before = node.owner.tip();
     let ran = node.owner.execute_under(
@@ -48,19 +48,19 @@ fn rights_decide_on_kept_statements_too_and_on_those_that_write_by_the_way() {
         "CREATE VIEW v AS SELECT * FROM t",
         "INSERT INTO t VALUES (3); DROP TABLE t",
     ] {
-        // The first time it is compiled, the second time it may have been kept.
+        // The first run compiles the statement. The second may take it from the cache.
         for _ in 0..2 {
             let lacking = lacks(&mut node, write, text);
             assert_eq!(lacking, Some(Right::Schema), "{text}");
         }
     }
-    // Whether there is something to do shows too late.
+    // DDL needs the schema right even if it is a no-op, which is only known later.
     let text = "CREATE TABLE IF NOT EXISTS t (a)";
     assert_eq!(lacks(&mut node, write, text), Some(Right::Schema));
     assert_eq!(lacks(&mut node, schema, "DROP TABLE t"), None);
 }
 
-/// Of databases made at random, whatever is done with them and whatever comes of it: as a request and as a file of SQL.
+/// Runs random SQL on random databases with only the read right, as a request and as a script. Nothing may change.
 #[test]
 fn nothing_changes_by_the_right_to_read() {
     for seed in 0..20 {

@@ -1,4 +1,4 @@
-//! What a request may contain, what its failures say, what its statistics count: D1's surface.
+//! D1 compatibility: what a request may contain, its error messages and its statistics.
 
 use tidemark_engine::{ExecuteError, Limits, Options, ReadError};
 use tidemark_protocol::Value;
@@ -80,7 +80,7 @@ fn messages_have_d1s_form() {
     assert_eq!(node.read("SELECT count(*) FROM t").1.integer(), 1);
 }
 
-/// Not the disk is full, but the numbers that rows may have.
+/// SQLite reports exhausted rowids like a full disk, but only the statement must fail.
 #[test]
 fn a_table_without_a_row_id_left_fails_the_statement_alone() {
     let mut node = Node::new();
@@ -234,7 +234,7 @@ fn switches_do_not_outlive_their_request() {
     assert_eq!(node.read("SELECT 'a' LIKE 'A'").1.integer(), 1);
     node.execute("PRAGMA ignore_check_constraints=1; INSERT INTO t VALUES(0)");
     node.refused("INSERT INTO t VALUES(0)");
-    // Also when the request fails.
+    // The PRAGMA is also reset when its request fails.
     node.refused("PRAGMA ignore_check_constraints=1; SELECT nope");
     node.refused("INSERT INTO t VALUES(0)");
     node.read("PRAGMA foreign_keys=0");
@@ -251,7 +251,7 @@ fn deferred_foreign_keys_are_checked_at_the_end() {
         message.starts_with("FOREIGN KEY constraint failed: SQLITE_CONSTRAINT"),
         "{message}"
     );
-    // Switched off, they are checked at the end, too.
+    // With `foreign_keys=off`, foreign keys are still checked at the end of the request.
     let message = node.refused("PRAGMA foreign_keys=off; INSERT INTO c VALUES(2)");
     assert!(
         message.starts_with("FOREIGN KEY constraint failed"),
@@ -339,7 +339,7 @@ fn readers_report_the_size_of_their_snapshot() {
     );
 }
 
-/// Of the last statement it is known only by the commit; a batch and a lone one must say the same.
+/// The size after the last statement is known only at commit. A batch and a single statement must report the same size.
 #[test]
 fn writes_report_the_size_that_they_lead_to() {
     let sizes = |texts: &[&str]| -> Vec<(u64, bool)> {
@@ -399,7 +399,7 @@ fn is_not_read_only(node: &Node, sql: &str) {
     assert!(rows.statements.is_empty() && rows.resets > 0, "{sql}");
 }
 
-/// A copy that is behind would otherwise say that it is done, and nobody would do it.
+/// Otherwise a lagging copy would report success for DDL that the leader never runs.
 #[test]
 fn ddl_that_finds_nothing_to_do_on_a_reader_is_sent_to_the_owner() {
     let mut node = Node::new();
@@ -528,7 +528,7 @@ fn what_is_sent_by_mistake_is_called_by_its_name() {
     assert_eq!(message, "unrecognized token: \"\\0\": SQLITE_ERROR");
 }
 
-/// Web pages have them between words. SQLite takes them for letters.
+/// SQL copied from web pages contains Unicode spaces, which SQLite treats as letters.
 #[test]
 fn every_kind_of_space_is_blank_outside_of_quotes() {
     let mut node = Node::new();
@@ -543,7 +543,7 @@ fn every_kind_of_space_is_blank_outside_of_quotes() {
     assert_eq!(message, "no such column: nope at offset 20: SQLITE_ERROR");
 }
 
-/// SQLite 3.47.0 reads it as twice the number.
+/// SQLite 3.47.0 parses this literal as twice its value.
 #[test]
 fn a_number_beyond_64_bits_is_what_it_says() {
     let node = Node::new();
@@ -551,7 +551,7 @@ fn a_number_beyond_64_bits_is_what_it_says() {
     assert_eq!(rows.integer(), 1);
 }
 
-/// The name stands for a cursor. A number of the client's own may be that of one which reads freed memory.
+/// The table argument of an FTS5 function is a cursor id. A number from the client could select a cursor that reads freed memory.
 #[test]
 fn functions_of_a_search_take_its_table_and_nothing_else() {
     let mut node = Node::new();
@@ -592,7 +592,7 @@ fn each_statement_is_bounded_and_not_the_text_of_many() {
     };
     assert_eq!(error.message, "statement too long: SQLITE_TOOBIG");
     assert_eq!(error.statement, 1);
-    // In a time that grows with the text, not with its square: the deadline holds here too.
+    // The time must be linear in the text's length: quadratic time would exceed the deadline.
     let many = 400_000;
     let (_, rows) = node.read(&"SELECT 1 WHERE 0;\n".repeat(many));
     assert_eq!(rows.statements.len(), many);

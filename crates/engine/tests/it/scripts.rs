@@ -1,4 +1,4 @@
-//! Files of SQL: as requests, but for what files say around their statements.
+//! SQL scripts. They run like requests, but may have the BEGIN, COMMIT and PRAGMAs that surround a dump.
 
 mod drops;
 mod virtual_tables;
@@ -69,7 +69,7 @@ fn the_shells_dump_is_taken_as_it_is() {
     node.refused("INSERT INTO c(p) VALUES(9)");
 }
 
-/// As SQLite's shell writes them since 3.51, also of a database whose last table with such numbers was dropped.
+/// Since 3.51 SQLite's shell names `sqlite_sequence` in dumps, even if the last AUTOINCREMENT table was dropped.
 #[test]
 fn the_table_of_autoincrements_numbers_may_be_named_in_a_dump() {
     let with = |made: &str, numbers: &str| {
@@ -144,19 +144,19 @@ fn what_undoes_is_refused() {
             other => panic!("{sql}: {other:?}"),
         }
     }
-    // A savepoint undoes only a part.
+    // ROLLBACK TO is allowed, because it undoes only a part of the script.
     import(
         &mut node,
         "CREATE TABLE u(a); SAVEPOINT s; INSERT INTO u VALUES(zeroblob(9000000)); INSERT INTO u VALUES(2); ROLLBACK TO s; RELEASE s",
     );
     assert_eq!(node.read("SELECT count(*) FROM u").1.integer(), 0);
-    // A request after a file is none.
+    // A request that follows a script does not inherit the script's rules.
     import(&mut node, "BEGIN; CREATE TABLE t(a); COMMIT");
     let message = node.refused("BEGIN; INSERT INTO t VALUES(1); COMMIT");
     assert!(message.starts_with(TRANSACTION), "{message}");
 }
 
-/// The files of converters begin with settings for the file that the shell would write.
+/// Scripts from conversion tools begin with PRAGMAs that configure a local SQLite file.
 #[test]
 fn settings_of_a_file_do_nothing_and_foreign_keys_are_heeded_among_them() {
     let mut node = Node::new();
@@ -247,7 +247,7 @@ fn a_file_of_many_megabytes_is_read_to_its_end() {
         "{error}"
     );
 
-    // As long as an export may have to write it, though not in a request.
+    // A script may have statements as long as those of an export. A request may not.
     let long = format!(
         "INSERT INTO t VALUES(9999, '{}'); SELECT 1",
         "x".repeat(20 << 20)
@@ -267,8 +267,7 @@ fn a_file_of_many_megabytes_is_read_to_its_end() {
     );
 }
 
-/// Each statement writes to pages all over an index, most of which the cache has let go of before: what counts
-/// is how many there are in the end, not how often each was written.
+/// Each statement writes index pages that were mostly evicted before. The size limit must count distinct pages, not page writes.
 #[test]
 fn a_file_that_fills_an_index_in_no_order_is_no_larger_than_its_pages() {
     let mut node = Node::with(&Options {

@@ -12,7 +12,7 @@ use tidemark_protocol::{
     ConnectionState, LocalId, Position, Seq, Statement, Transaction, Value, ValueRef,
 };
 
-/// What one statement yielded.
+/// The result of one statement.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Yielded {
     pub(crate) columns: Vec<String>,
@@ -21,7 +21,7 @@ pub(crate) struct Yielded {
     pub(crate) double_quoted_strings: Vec<String>,
 }
 
-/// Keeps everything.
+/// A result sink that collects all rows.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Rows {
     pub(crate) statements: Vec<Yielded>,
@@ -100,7 +100,7 @@ impl ResultSink for Rows {
     }
 }
 
-/// How the refusal of what controls transactions begins.
+/// Prefix of the error message for transaction control statements.
 pub(crate) const TRANSACTION: &str = "not authorized: BEGIN, COMMIT, ROLLBACK and SAVEPOINT";
 
 pub(crate) fn statement(sql: &str) -> Statement {
@@ -117,7 +117,7 @@ pub(crate) fn with(sql: &str, params: Vec<Value>) -> Statement {
     }
 }
 
-/// Ends a statement that hangs. The longest that does not takes seconds, and many times that on a busy machine.
+/// A generous deadline that only stops hung statements. The slowest valid one takes seconds, and far longer under load.
 pub(crate) fn soon() -> Control {
     Control::until(Instant::now() + Duration::from_secs(120))
 }
@@ -169,7 +169,7 @@ impl Node {
         }
     }
 
-    /// Closes it and keeps the files.
+    /// Closes the database and keeps its files.
     pub(crate) fn closed(self) -> Closed {
         let Self {
             path, _directory, ..
@@ -210,7 +210,7 @@ impl Node {
         transaction
     }
 
-    /// The message of a text that must be refused by the owner.
+    /// Runs SQL that must fail on the owner connection, and returns the error message.
     pub(crate) fn refused(&mut self, sql: &str) -> String {
         match self.try_execute(&[statement(sql)]) {
             Err(ExecuteError::Sql(error)) => error.message,

@@ -1,5 +1,5 @@
-//! Tries: SQL on a thread that others wait for. What could keep it for long is not begun there, however little SQLite
-//! can say of its progress, and does not come out otherwise elsewhere.
+//! Inline attempts to run SQL on a thread that must not block. Potentially long work is not started there, even if SQLite would
+//! report no progress for it, and gives the same result on another thread.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn tried(node: &Node, read: &Statement) -> Result<Rows, ReadError> {
     Ok(rows)
 }
 
-/// How long this thread has run. Other programs do not add to it.
+/// CPU time of this thread, which other processes do not affect.
 fn processor_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     time.try_into().unwrap()
@@ -31,7 +31,7 @@ fn processor_time() -> Duration {
 #[track_caller]
 fn check_refused(node: &Node, read: &Statement, elsewhere: i64) {
     let name: String = read.sql.chars().take(100).collect();
-    // Twice: the second time it is prepared already.
+    // The second run uses the cached statement.
     for _ in 0..2 {
         let begun = processor_time();
         let outcome = tried(node, read);
@@ -39,7 +39,7 @@ fn check_refused(node: &Node, read: &Statement, elsewhere: i64) {
             matches!(outcome, Err(ReadError::Budget { .. })),
             "{name}: {outcome:?}"
         );
-        // Each of them takes seconds.
+        // Each of these statements would take seconds if it ran.
         let took = processor_time() - begun;
         assert!(took < Duration::from_millis(500), "{name}: {took:?}");
     }
@@ -78,12 +78,12 @@ fn what_takes_long_in_one_step_is_not_tried() {
     let literal = format!("SELECT length('{}')", "a".repeat(50_000));
     check_refused(&node, &statement(&literal), 50_000);
 
-    // Pages that SQLite counts in one go.
+    // `count(*)` visits all these pages in a single SQLite step.
     let many = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000) \
                 INSERT INTO t SELECT randomblob(3000) FROM n";
     node.commit(many);
     check_refused(&node, &statement("SELECT count(*) FROM t"), 2001);
-    // An index finds one among as many.
+    // A lookup by rowid in the same table is short enough to run inline.
     let one = tried(&node, &statement("SELECT rowid FROM t WHERE rowid = 2001"));
     assert_eq!(one.unwrap().integer(), 2001);
 }

@@ -191,13 +191,13 @@ fn tables_and_indexes_with_similar_names_are_the_clients_own() {
          CREATE TRIGGER g AFTER INSERT ON a_shadow BEGIN INSERT INTO b_shadow VALUES(1); END;",
     );
     node.commit("INSERT INTO a_shadow VALUES(1)");
-    // A statement that was kept is judged again once it has a trigger.
+    // A cached statement is checked again once its table has a trigger.
     node.commit("CREATE TRIGGER h AFTER INSERT ON a_shadow BEGIN DELETE FROM near_shadow; END");
     let message = node.refused("INSERT INTO a_shadow VALUES(1)");
     assert!(message.starts_with("only libSQL changes"), "{message}");
 }
 
-/// libSQL reads them without looking whether they are sound: one wrong number ends the process.
+/// libSQL does not validate the shadow tables of a vector index: one wrong number crashes the process.
 #[test]
 fn tables_of_a_vector_index_are_changed_by_libsql_alone() {
     let mut node = Node::new();
@@ -232,7 +232,7 @@ fn tables_of_a_vector_index_are_changed_by_libsql_alone() {
     node.commit("DROP TABLE movie");
 }
 
-/// Dumps make an index over tables that are there.
+/// A dump creates a vector index over shadow tables that already exist.
 #[test]
 fn a_vector_index_over_damaged_tables_is_refused() {
     let made = |neighbours: &str, parameters: &str| {

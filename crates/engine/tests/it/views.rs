@@ -26,7 +26,7 @@ fn a_view_keeps_its_state_and_leaves_no_old_page_in_its_reader() {
     }
 }
 
-/// At stake: SQLite does not ask for a page that it has cached, and FTS5 keeps the structure of its index.
+/// Caches must not hide a page from tracking: SQLite does not fetch a cached page, and FTS5 caches its index structure.
 #[test]
 fn a_read_reports_the_same_pages_whatever_ran_before() {
     let mut node = Node::new();

@@ -24,7 +24,7 @@ use super::audit_trail::{AuditEntry, AuditFilter, AuditTrail};
 
 /// Log filters select these lines by this target.
 const TARGET: &str = "audit";
-/// Refusals that are logged in a second.
+/// The maximum number of refusals logged per second.
 const REFUSALS_MAX: u32 = 20;
 const SECOND: Duration = Duration::from_secs(1);
 /// A text from a client is truncated to this many characters.
@@ -33,7 +33,7 @@ const TEXT_CHARS_MAX: usize = 128;
 /// Who sent a request.
 #[derive(Clone, Debug)]
 pub enum Principal {
-    /// Any client of a node that asks for no token.
+    /// Any client of a node that requires no token.
     Anonymous,
     /// A client with an upload or download link.
     Link,
@@ -51,7 +51,7 @@ pub struct Subject {
     pub(super) owner: Owner,
     /// Counts this token's requests in progress.
     pub(super) busy: AtomicUsize,
-    /// The token's account in the rate limit.
+    /// The token's state in the rate limiter for rows.
     pub(super) rows: AtomicU64,
 }
 
@@ -101,7 +101,7 @@ fn cut(text: &str) -> String {
 pub struct Object {
     name: String,
     database: Option<DatabaseId>,
-    /// The database that it was created from.
+    /// The database from which the object was created.
     source: Option<String>,
 }
 
@@ -114,7 +114,7 @@ impl Object {
         }
     }
 
-    /// Describes any other object, or a database by the name in the request.
+    /// Describes an object by name only: something other than a database, or a database as the request names it.
     pub(crate) fn named(name: &str) -> Self {
         Self {
             name: cut(name),
@@ -159,7 +159,7 @@ impl Audit {
 
     /// Runs `work`, and records it as an audit event.
     ///
-    /// Boxes it before anything is awaited: a node's future is large, and each frame around it would hold it once more.
+    /// Boxes `work` before anything is awaited: a node's future is large, and each frame around it would hold it once more.
     pub(crate) fn audited(
         &self,
         action: &'static str,
@@ -179,7 +179,7 @@ impl Audit {
             let done = work.await;
             event.set_outcome(done.as_ref().err());
             if let Ok(Performed::Database(info)) = &done {
-                // An undeleted database had no name before.
+                // Take the name from the result: a database that is being undeleted has none until then.
                 event.object.name.clone_from(&info.name);
             }
             if let Ok(Performed::Erasure(erasure)) = &done {

@@ -42,13 +42,13 @@ pub struct AuditEntry {
     /// The token's identifier, or its place in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// What it was done to: the name of a database, or a token.
+    /// The object of the action: the name of a database, or a token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
     /// The UUID of the database.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database: Option<DatabaseId>,
-    /// The database that it was created from.
+    /// The database from which the object was created.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
     /// How the action ended: `done`, the kind of failure, or `unknown`. A refusal has none.
@@ -64,9 +64,9 @@ pub struct AuditEntry {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditFilter {
-    /// The first time that matches, in milliseconds since 1970.
+    /// The start of the time range (inclusive), in milliseconds since 1970.
     pub since: u64,
-    /// The first time that no longer matches.
+    /// The end of the time range (exclusive).
     pub until: u64,
     /// The name or UUID of a database.
     pub database: Option<String>,
@@ -80,7 +80,7 @@ pub struct AuditFilter {
 pub struct AuditTrail(Arc<WriterHandle>);
 
 struct WriterHandle {
-    /// It is `None` once the thread is to end.
+    /// Set to `None` to stop the thread.
     commands: Option<SyncSender<Command>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -206,7 +206,7 @@ impl Writer {
     }
 }
 
-/// A file that grows, and its predecessor.
+/// An append-only file, and the previous one that was rotated out.
 struct RotatingFile {
     path: DiskPath,
     file: DiskFile,
@@ -222,7 +222,7 @@ impl RotatingFile {
             let mut last = [0];
             file.read_exact(&mut last)?;
             if last != *b"\n" {
-                // A line that was cut off must not spoil the next one.
+                // End a truncated last line, so that it does not corrupt the next one.
                 file.write_all(b"\n")?;
                 bytes += 1;
             }

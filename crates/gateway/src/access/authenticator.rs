@@ -31,14 +31,14 @@ type Identity = (Principal, Result<Option<Signed>, Failure>);
 
 /// Finds the principal and the permissions of a request.
 pub struct Authenticator {
-    /// If it is empty, the API is open.
+    /// If the keyring is empty, the API requires no token.
     pub(super) keyring: Keyring,
     /// The host names of this node, besides its loopback addresses.
     names: Vec<String>,
 }
 
 impl Authenticator {
-    /// `urls` are those by which other nodes know this one.
+    /// `urls` are the URLs at which other nodes reach this node.
     pub(crate) fn new(keyring: Keyring, urls: &[String]) -> Self {
         let names = urls.iter().filter_map(|url| url.parse::<Uri>().ok());
         let names = names.filter_map(|url| url.host().map(str::to_owned));
@@ -86,7 +86,7 @@ impl Authenticator {
         self.verify(token())
     }
 
-    /// Like [`Self::identify`], for a node that asks for tokens.
+    /// Like [`Self::identify`], for a node that requires tokens.
     pub(super) fn verify(&self, token: Option<&[u8]>) -> Identity {
         if let Some(who) = token.and_then(|token| self.keyring.file_token(token)) {
             return (who, Ok(None));
@@ -102,7 +102,7 @@ impl Authenticator {
         }
     }
 
-    /// Whether one of this node's keys has signed a token. A node that asks for no tokens accepts any.
+    /// Whether one of this node's keys has signed a token. A node that requires no tokens accepts any.
     pub fn accepts(&self, token: &str) -> bool {
         self.keyring.is_empty() || self.keyring.signed(token.as_bytes()).is_ok()
     }

@@ -98,7 +98,7 @@ impl Guard {
         }
     }
 
-    /// Counts usage of a database that came by way of the region `entry`, or else directly.
+    /// Counts usage of a database. `entry` is the region that forwarded the request, if any.
     pub fn count_usage(&self, database: DatabaseId, entry: Option<&Region>, usage: &Usage) {
         if let Some(counter) = &self.usage {
             counter.count(database, entry, usage, || {
@@ -107,12 +107,12 @@ impl Guard {
         }
     }
 
-    /// Counts rows that a stream has sent for its token, and fails if that is over its rate.
+    /// Charges the rows that a stream has sent to its token, and fails if the token is over its rate limit.
     pub fn count_sent(&self, who: &Principal, rows: u64) -> Result<(), Failure> {
         self.rate_limit.count_sent(who, rows)
     }
 
-    /// Fails if a stream of changes is closed to this token. Changes have the rows as they were before.
+    /// Fails unless the token may read history. A change stream needs that, since it includes the old values of rows.
     pub fn check_changes(&self, credential: &Credential) -> Result<(), Failure> {
         if credential.opens_history() {
             return Ok(());
@@ -126,7 +126,7 @@ impl Guard {
 /// Who sent a request, and what it may do. No other request shares it.
 pub struct Caller<'g> {
     guard: &'g Guard,
-    /// It decides which right the request needs on any database that it names.
+    /// The route determines which right the request needs on any database that it names.
     pub(crate) route: Route,
     pub(crate) who: Principal,
     permissions: Result<Permissions, Failure>,
@@ -136,18 +136,18 @@ pub struct Caller<'g> {
     found: Mutex<Option<DatabaseId>>,
     /// The region of the node that has forwarded the request.
     entry: Option<Region>,
-    /// The request has named a database without the right that it needs. This replaces its handler's answer.
+    /// Set if the request named a database without the required right. This error replaces the handler's response.
     refused: OnceLock<Failure>,
     /// The audit trail has recorded a refusal of this request.
     is_refusal_audited: AtomicBool,
 }
 
-/// A caller on its way to another task: see [`Guard::attach`].
+/// A caller's owned state, which can move to another task: see [`Guard::attach`].
 pub struct Detached {
     route: Route,
     who: Principal,
     permissions: Result<Permissions, Failure>,
-    /// If the database moves away, its name can no longer be looked up here.
+    /// Carried along because the database may move to another cell, and then its name cannot be looked up here.
     cached: Option<KnownRights>,
     entry: Option<Region>,
 }
@@ -186,7 +186,7 @@ impl Caller<'_> {
         Err(failure.clone())
     }
 
-    /// Returns what accompanies this caller's request about a database.
+    /// Bundles the caller's rights on a database with the deadline and the request id.
     pub fn call(
         &self,
         database: DatabaseId,
@@ -215,7 +215,7 @@ impl Caller<'_> {
         self.rights_by(|grants| grants.on(&[name]))
     }
 
-    /// `granted` finds the rights of a signed token.
+    /// Returns the caller's rights. For a signed token, `granted` computes them from its grants.
     fn rights_by(&self, granted: impl FnOnce(&Grants) -> Rights) -> Rights {
         match &self.permissions {
             Ok(Permissions::All) => Rights::ALL,
@@ -307,7 +307,7 @@ impl Caller<'_> {
         Err(self.refuse(failure, || Some(Object::named("*"))))
     }
 
-    /// Fails if the token opens only the present. `what` names the thing that shows an earlier state, or deleted values.
+    /// Fails unless the token may read history. `what` names the feature that exposes past states or deleted values.
     pub fn check_history(&self, what: &str) -> Result<(), Failure> {
         match &self.permissions {
             Ok(Permissions::All) => Ok(()),
@@ -316,7 +316,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Fails if a read names a past state, and the token opens only the present.
+    /// Fails if a read requests a past state, and the token may not read history.
     pub fn check_freshness(&self, freshness: Freshness) -> Result<(), Failure> {
         match freshness {
             Freshness::At(_) => self.check_history("reading a past state"),
@@ -329,7 +329,7 @@ impl Caller<'_> {
         self.guard.rate_limit.check(&self.who, database)
     }
 
-    /// Counts rows for the token and for the database.
+    /// Charges rows to the rate limits of the token and of the database.
     pub fn count_rows(&self, database: DatabaseId, rows: u64) {
         self.guard.rate_limit.count(&self.who, database, rows);
     }

@@ -1,9 +1,9 @@
 //! The claims of a signed token, and the rights that they grant.
 //!
-//! libSQL's own claims are understood, so that tokens for its server work here: `id` and `a`, or `p` instead of both.
-//! The claim `tidemark` overrides them all; it has patterns, and more kinds of rights. With `"history": false` in it,
-//! the token opens only the present state. With `"template"`, its databases are created on first use. With `"generation"`,
-//! it ends when the tokens of its database are rotated. A node that does not know a member of that claim refuses the token.
+//! libSQL's own claims are understood, so that tokens for its server work here: `id` and `a`, or `p` instead of both. The claim
+//! `tidemark` overrides them all; it has patterns, and more kinds of rights. With `"history": false` in it, the token cannot read
+//! past states. With `"template"`, its databases are created on first use. With `"generation"`, it becomes invalid when the tokens of
+//! its database are rotated. A node that does not know a member of that claim refuses the token.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ const TURSO_ACTIONS: [&str; 7] = [
     "schema_delete",
 ];
 
-/// The claims of a token that is made here. Times that are read with a fraction are rounded up.
+/// The claims of a token that Tidemark issues. Fractional times are rounded up when parsed.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Claims {
@@ -126,7 +126,7 @@ enum Kind {
     Read,
     #[serde(rename = "rw")]
     Write,
-    /// It may read, also through ATTACH, which Tidemark does not have.
+    /// Read access, including through ATTACH, which Tidemark does not support.
     #[serde(rename = "roa")]
     AttachRead,
 }
@@ -151,13 +151,13 @@ struct Scope {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Grants {
     rights: Vec<(Databases, Rights)>,
-    /// Whether the rights reach past states too.
+    /// Whether the token may also read past states.
     pub(super) opens_history: bool,
-    /// The database that the others are copied from, if they do not exist when they are used.
+    /// The template from which the token's databases are created on first use.
     pub(super) template: Option<String>,
     /// The token has no rights on a database whose tokens were rotated more often than this.
     pub(super) generation: Option<u32>,
-    /// The token is that of an end user of this app.
+    /// The app's name, if the token belongs to an end user.
     pub(super) app: Option<String>,
 }
 
@@ -169,8 +169,7 @@ enum Databases {
 }
 
 impl PresentedClaims {
-    /// Returns what stays the same when the token is renewed: its issuer and subject. Without a subject, that is every
-    /// claim but the times.
+    /// Returns an identity that survives renewal of the token: its issuer and subject or, without a subject, all claims except the times.
     pub(crate) fn owner(&self) -> Owner {
         let identity = match self.sub.as_deref() {
             Some(subject) if !subject.is_empty() => {
@@ -186,7 +185,7 @@ impl PresentedClaims {
         Owner::of(&identity)
     }
 
-    /// Returns the right `query`, or what is wrong with it.
+    /// Parses the claim `tidemark.query`, if the token has it.
     pub(super) fn query(&self) -> Option<Result<QueryGrant, String>> {
         let OwnClaim { query, rights, .. } = self.tidemark.as_ref()?;
         let query = query.as_ref()?;
@@ -196,7 +195,7 @@ impl PresentedClaims {
         })
     }
 
-    /// Returns the name of a claim that limits the token to some tables or actions, as Turso's do. No right here is so narrow.
+    /// Returns the name of a Turso claim that limits the token to some tables or actions, which Tidemark cannot enforce.
     pub(super) fn fine_grained_claim(&self) -> Option<&str> {
         let mut others = self.others.iter().filter(|_| self.tidemark.is_none());
         let found = others.find(|(name, value)| match name.as_str() {
@@ -254,7 +253,7 @@ impl PresentedClaims {
     }
 }
 
-/// Other issuers have a claim `permissions` too, which is not about databases.
+/// Whether a `permissions` claim names a Turso action. Other issuers use that claim for unrelated purposes.
 fn names_an_action(claim: &serde_json::Value) -> bool {
     let text = claim.to_string();
     TURSO_ACTIONS.iter().any(|action| text.contains(action))
@@ -265,7 +264,7 @@ impl Grants {
     pub(super) fn read(database: DatabaseId) -> Self {
         Self {
             rights: vec![(Databases::Named(database.to_string()), Right::Read.into())],
-            // The answers that a node still keeps are open to it. The route refuses to rebuild others.
+            // The token may read past answers that the node still caches. The route refuses to recompute others.
             opens_history: true,
             template: None,
             generation: None,

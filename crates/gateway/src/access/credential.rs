@@ -1,8 +1,8 @@
 //! The token of a stream, a live query or a read by GET.
 //!
-//! Only these routes accept a token for one query, and only such a token may stand in a URL. It allows nothing until
-//! [`Credential::for_query`] has seen its query. From then on it has `read` on its database, so the caller must use that
-//! credential for that statement alone.
+//! Only these routes accept a token for one query, and only such a token may appear in a URL. It allows nothing until
+//! [`Credential::for_query`] has seen its query. From then on it has `read` on its database, so the caller must use that credential
+//! for that statement alone.
 //!
 //! A stream outlives its request, so it keeps the credential and checks it again. That verifies no signature unless the
 //! node's keys have changed.
@@ -27,19 +27,19 @@ use crate::metrics::Route;
 #[derive(Clone)]
 pub struct Credential {
     token: Option<Arc<str>>,
-    /// The version of the keyring that knew the token.
+    /// The keyring version against which the token was last verified.
     version: u64,
     who: Principal,
     /// `None` allows everything.
     signed: Result<Option<Signed>, Failure>,
-    /// The token is for one query, and the statement in hand is that query.
+    /// The token is limited to one query, and the current statement matches that query.
     has_its_query: bool,
-    /// If it is an end user's, `signed` is a refusal.
+    /// Set for an end user's token, in which case `signed` is an error.
     user: Option<(Arc<User>, Arc<Grants>)>,
 }
 
 impl Credential {
-    /// Returns a credential that opens nothing, even at a node that asks for no tokens.
+    /// Returns a credential that allows nothing, even at a node that requires no token.
     pub fn none() -> Self {
         Self {
             token: None,
@@ -104,7 +104,7 @@ impl Credential {
         }
     }
 
-    /// Whether the token's rights reach past states too.
+    /// Whether the token may also read past states.
     pub fn opens_history(&self) -> bool {
         self.user.is_none() && !matches!(&self.signed, Ok(Some(signed)) if !signed.opens_history())
     }
@@ -165,7 +165,7 @@ impl Gateway {
         }
     }
 
-    /// Returns the caller that a credential stands for now.
+    /// Returns a caller with the credential's current permissions.
     pub fn caller_of(&self, route: Route, credential: &Credential) -> Caller<'_> {
         self.guard
             .caller(route, credential.who(), self.permissions(credential))
@@ -189,7 +189,7 @@ impl Gateway {
         let keyring = &self.authenticator.keyring;
         let version = keyring.version();
         if version != credential.version && !keyring.is_empty() {
-            // A stream that began while the node asked for no token has never had its rights checked.
+            // A stream that began while the node required no token has never had its rights checked.
             credential.owner().ok_or_else(unauthenticated)?;
             self.authenticator
                 .verify(credential.token().map(str::as_bytes))

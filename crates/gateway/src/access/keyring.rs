@@ -1,5 +1,4 @@
-//! The tokens and keys that open the API. They may change while the node runs, and a change applies from the next
-//! request on.
+//! The tokens and keys that grant access to the API. They may change while the node runs, and a change applies from the next request on.
 //!
 //! A signed token is verified once. Its claims are then cached by its text, until the keys change.
 
@@ -26,7 +25,7 @@ const CHECKED_MAX: usize = 4096;
 /// A longer token is not cached, and is verified each time.
 const CHECKED_BYTES_MAX: usize = 2048;
 
-/// The tokens and keys that open the API. Clones share them.
+/// The tokens and keys that grant access to the API. Clones share them.
 #[derive(Clone, Default)]
 pub struct Keyring(Arc<Ring>);
 
@@ -35,15 +34,15 @@ struct Ring {
     /// The tokens that allow everything.
     tokens: ArcSwap<Vec<(String, Arc<Subject>)>>,
     signatures: ArcSwap<Signatures>,
-    /// The names by which a token's `aud` may mean this node.
+    /// The values of a token's `aud` that this node accepts.
     audiences: ArcSwap<Vec<String>>,
-    /// Grows after each change of the others.
+    /// Incremented after each change to the tokens, keys or audiences.
     version: AtomicU64,
 }
 
 #[derive(Default)]
 struct Signatures {
-    /// The public keys of those who sign tokens.
+    /// The public keys of the token issuers.
     keys: TokenKeys,
     /// Caches the tokens whose signature is valid.
     checked: RwLock<HashMap<Box<[u8]>, Signed, RandomState>>,
@@ -60,7 +59,7 @@ pub(crate) struct Signed {
     /// The name of a claim with permissions that a node cannot enforce.
     fine_grained_claim: Option<Arc<str>>,
     audience: Option<Arc<Audience>>,
-    /// When it becomes valid and when it expires, in milliseconds since 1970.
+    /// When the token becomes valid and when it expires, in milliseconds since 1970.
     from_ms: u64,
     pub(super) until_ms: u64,
 }
@@ -198,7 +197,7 @@ impl Signed {
         self.grants.opens_history
     }
 
-    /// Fails if the token has a right `query` that cannot be read, or permissions that a node cannot enforce.
+    /// Fails if the token has an invalid `query` claim, or permissions that a node cannot enforce.
     pub(super) fn check_claims(&self) -> Result<(), Failure> {
         let text = if let Some(Err(reason)) = self.query.as_deref() {
             format!("The token's claim tidemark.query is invalid: {reason}")
@@ -213,7 +212,7 @@ impl Signed {
         Err(Failure::new(FailureKind::Unauthenticated, text))
     }
 
-    /// Returns what the token allows to any request.
+    /// Returns the token's permissions for a general request. Fails if the token is limited to one query.
     pub(super) fn permissions(&self) -> Result<Permissions, Failure> {
         if self.query.is_some() {
             let text =
@@ -223,7 +222,7 @@ impl Signed {
         Ok(self.query_permissions())
     }
 
-    /// Returns what the token allows to a request for its own query.
+    /// Returns the token's permissions for a request that is known to match its `query` claim.
     pub(super) fn query_permissions(&self) -> Permissions {
         Permissions::Granted(Arc::clone(&self.grants))
     }

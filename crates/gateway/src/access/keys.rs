@@ -16,11 +16,11 @@ use super::authenticator::unauthenticated;
 use super::claims::{Claims, PresentedClaims};
 use super::query_claim::QueryClaim;
 
-/// What a public key of this kind begins with in DER (RFC 8410): the rest is the key.
+/// The DER prefix of an Ed25519 public key (RFC 8410). The raw key follows it.
 const PUBLIC_HEAD: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
-/// The same for a private key. This is version 1 of PKCS #8; OpenSSL 3.0, and so many JWT libraries, cannot read version 2.
+/// The DER prefix of a private key. This is version 1 of PKCS #8; OpenSSL 3.0, and so many JWT libraries, cannot read version 2.
 const PRIVATE_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
@@ -55,7 +55,7 @@ impl TokenKeys {
         Self::parse(path, &read(path)?)
     }
 
-    /// Like [`Self::read`], for a file that has this text.
+    /// Like [`Self::read`], but takes the file's content as `text`.
     pub fn parse(path: &Path, text: &str) -> Result<Self, KeyError> {
         let unusable = |reason: &str| KeyError::Unusable {
             path: path.to_owned(),
@@ -182,7 +182,7 @@ impl SigningKey {
         self.sign_any(claims)
     }
 
-    /// Signs a token that has further members beside the rights in `claims`, such as `history` or `template`.
+    /// Signs a token with extra members in its `tidemark` claim, such as `history` or `template`.
     pub fn sign_with(&self, claims: &Claims, members: &[(&str, serde_json::Value)]) -> String {
         let mut claims = json!(claims);
         for (name, value) in members {
@@ -246,7 +246,7 @@ mod tests {
         let raw = keys(&BASE64_URL_SAFE.encode(&key.public)).unwrap();
         assert!(raw.check(token.as_bytes()).is_ok());
 
-        // The claims of one under the signature of another, another algorithm, none, and half of one.
+        // Forged tokens: swapped claims, another algorithm, no algorithm, and a truncated token.
         let (head, rest) = token.split_once('.').unwrap();
         let (_, signature) = rest.split_once('.').unwrap();
         let text = |text: &str| BASE64_URL_SAFE_NO_PAD.encode(text);

@@ -1,9 +1,9 @@
 //! The right `query`: a token for one query, which a browser or a CDN may hold.
 //!
-//! It stands in the claim `tidemark`, in the place of the other rights. So a node that does not know it refuses the token.
+//! This right replaces the other rights in the claim `tidemark`, so a node that does not support it refuses the token.
 //!
-//! The node binds the token's own values to the fixed parameters. The caller's only have to be equal, and D1's form of
-//! values turns 7 into 7.0, which a text column would tell apart.
+//! The node binds the token's own values to the fixed parameters, and only compares the client's values with them. D1's value
+//! encoding turns 7 into 7.0, which would match different rows in a text column.
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -16,17 +16,17 @@ use tidemark_protocol::{DatabaseId, Failure, FailureKind, Statement, Value};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct QueryClaim {
-    /// The UUID. A name could pass to another database.
+    /// The database's UUID. A name could be reused for another database.
     pub database: DatabaseId,
     /// The SHA-256 of the SQL text, in hexadecimal.
     pub sql_sha256: String,
-    /// The values of the first parameters, in the exact form. The caller chooses the others.
+    /// The fixed values of the first parameters, encoded as `ValueForm::Exact`. The client chooses the others.
     #[serde(default)]
     pub params: Vec<serde_json::Value>,
-    /// For how many seconds a cache may serve an answer without asking again.
+    /// For how many seconds a cache may serve a response without revalidating it.
     #[serde(default)]
     pub max_age: u64,
-    /// For how many more seconds a cache may serve it while it asks again.
+    /// For how many more seconds a cache may serve a stale response while it revalidates.
     #[serde(default)]
     pub stale_while_revalidate: u64,
 }
@@ -43,7 +43,7 @@ impl QueryClaim {
         }
     }
 
-    /// Returns the fixed parameters as SQL values, or why one of them is none.
+    /// Converts the fixed parameters to SQL values. Fails if one is invalid.
     pub fn values(&self) -> Result<Vec<Value>, String> {
         let body = json!({ "sql": "", "params": self.params }).to_string();
         let parsed = parse_query(body.as_bytes(), ValueForm::Exact, &QueryBounds::default());
@@ -60,7 +60,7 @@ pub(crate) struct QueryGrant {
 }
 
 impl QueryGrant {
-    /// Reads the claim, or says what is wrong with it.
+    /// Parses and validates the claim.
     pub(super) fn parse(claim: &serde_json::Value) -> Result<Self, String> {
         let claim = QueryClaim::deserialize(claim).map_err(|error| error.to_string())?;
         let hash = &claim.sql_sha256;
@@ -134,7 +134,7 @@ mod tests {
         };
         let own = vec!["lobby".into(), 9_007_199_254_740_993_i64.into(), 5.into()];
         assert_eq!(bound("abc", &own), Some(own.clone()));
-        // D1's form rounds this number to its neighbour's, whose rows the token must not open.
+        // D1's encoding rounds this number to its neighbour, whose rows the token must not read.
         let rounded = ["lobby".into(), 9_007_199_254_740_992.0.into(), 5.into()];
         assert_eq!(bound("abc", &rounded), Some(own.clone()));
         assert_eq!(bound("abc ", &own), None);

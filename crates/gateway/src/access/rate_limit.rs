@@ -16,17 +16,17 @@ use tokio::time::Instant;
 use super::audit::Principal;
 use crate::limits::Limits;
 
-/// The rows of this much time may be read at once.
+/// The burst size: the allowance for this much time may be used at once.
 const BURST: Duration = Duration::from_secs(1);
-/// No client waits longer, however much it has read.
+/// The longest that a client must wait, however much it has read.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// With this many accounts of databases, those that owe nothing are dropped.
+/// Once this many databases are tracked, entries whose allowance has fully recovered are evicted.
 const DATABASES_KEPT: usize = 1024;
 
-/// The account of one token or database, in nanoseconds since [`RateLimit::began`].
+/// The time up to which a token or database has used its allowance, in nanoseconds since [`RateLimit::began`].
 type Account = AtomicU64;
 
-/// The limits on rows per second, and the accounts of databases.
+/// The limits on rows per second, and how much of its allowance each database has used.
 #[derive(Debug)]
 pub(crate) struct RateLimit {
     began: Instant,
@@ -74,7 +74,7 @@ impl RateLimit {
         }
     }
 
-    /// Counts rows for a token alone, and fails if it is over its rate then.
+    /// Charges rows to the token only, and fails if it is now over its rate limit.
     pub(crate) fn count_sent(&self, who: &Principal, rows: u64) -> Result<(), Failure> {
         let (Some(max), Principal::Token(subject)) = (self.token_rows_max, who) else {
             return Ok(());
@@ -103,7 +103,7 @@ impl RateLimit {
         let took = u64::try_from(took).unwrap_or(u64::MAX);
         let last = now.saturating_add(nanoseconds(BURST + WAIT_MAX));
         let moved = |until: u64| Some(until.max(now).saturating_add(took).min(last));
-        // The closure never declines, so the update cannot fail.
+        // The closure never returns `None`, so the update cannot fail.
         let _ = used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
     }
 }

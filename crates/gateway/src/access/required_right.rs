@@ -30,7 +30,7 @@ pub(crate) fn required_right(route: Route) -> Right {
         | Route::Verify
         | Route::Tokens
         | Route::Audit => Right::Administer,
-        // The link itself grants what it is for.
+        // The upload or download link itself authorizes the transfer.
         Route::Upload | Route::Download => Right::Read,
         Route::Other => Right::Administer,
     }

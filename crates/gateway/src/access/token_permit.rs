@@ -1,4 +1,4 @@
-//! Limits the concurrent requests of one token, so that it cannot crowd out the others.
+//! Limits the concurrent requests of one token, so that it cannot starve other tokens.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +8,7 @@ use tidemark_protocol::Failure;
 
 use super::audit::{Principal, Subject};
 
-/// How long a client should wait that has too many requests in progress.
+/// The retry delay for a client that has too many requests in flight.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 
 /// The permit for one request of a token.
@@ -18,7 +18,7 @@ impl TokenPermit {
     /// Takes a permit, which is released when it is dropped. It counts only requests with a token, and only if there is
     /// a limit.
     ///
-    /// Signed tokens that are too long to be remembered are not counted.
+    /// Signed tokens that are too long to be cached are not counted.
     pub(crate) fn take(who: &Principal, max: Option<usize>) -> Result<Self, Failure> {
         let (Principal::Token(subject), Some(max)) = (who, max) else {
             return Ok(Self(None));

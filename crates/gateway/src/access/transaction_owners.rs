@@ -1,7 +1,7 @@
 //! Records which token owns each interactive transaction.
 //!
-//! A baton names a transaction, but it is no credential: the client writes it, and logs and proxies see it. Only the
-//! token that began a transaction may continue or end it. A renewed token counts as the same if it has kept its rights.
+//! A baton names a transaction, but it is not a credential: the client writes it, and logs and proxies see it. Only the token that
+//! began a transaction may continue or end it. A renewed token counts as the same if it has kept its rights.
 //!
 //! An open transaction lives in the leader's process, and every step passes the leader's gateway with the client's
 //! token. So a table in that gateway is enough, and nothing is sent or stored.
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Rights};
 
-/// Entries of one generation. Clients that vanish leave entries behind; two generations later those are evicted.
+/// The maximum number of entries per generation. Entries of vanished clients are evicted two generations later.
 const GENERATION_MAX: usize = 32_768;
 
 /// The identity of a token's holder.
@@ -59,7 +59,7 @@ struct Generations {
 }
 
 impl Owners {
-    /// Refuses a holder if the transaction belongs to another. Otherwise returns whether it has an entry.
+    /// Fails if the transaction belongs to another token. Otherwise returns whether it has an entry.
     pub(super) fn check(&self, transaction: Transaction, holder: Holder) -> Result<bool, Failure> {
         self.0.lock().check(transaction, holder)
     }
@@ -84,7 +84,7 @@ impl Owners {
         Ok(was_known)
     }
 
-    /// Forgets a transaction that has ended.
+    /// Removes the entry of a transaction that has ended.
     pub(super) fn release(&self, transaction: Transaction) {
         let mut all = self.0.lock();
         all.young.remove(&transaction);

@@ -1,7 +1,7 @@
 //! Admits requests and reads their bodies, within the node's [`Limits`] and its budget.
 //!
-//! A request over a limit is refused at once and never queued. Only the node has queues, because it knows what waits
-//! for what.
+//! A request over a limit is refused at once and never queued. Only the node behind the gateway queues work, since only it can see
+//! which requests wait for each other.
 
 mod decoding;
 
@@ -28,9 +28,9 @@ use crate::limits::Limits;
 const UNIT_BYTES: usize = 1024;
 /// A body up to this size is not counted, since the limit on requests bounds their number.
 const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
-/// A client may send this much before an answer, even while a crowd has nearly filled the memory.
+/// Input up to this size is accepted even when many connections have nearly used up the memory.
 pub(crate) const SMALL_INPUT_BYTES_MAX: usize = 4096;
-/// What a request takes of the spare memory, besides its body.
+/// The bytes that a request reserves from the `spare_bytes` pool, besides its body.
 const SPARE_REQUEST_BYTES: usize = 32 << 10;
 /// The memory of a parsed parameter, besides its text.
 const VALUE_BYTES: usize = 48;
@@ -53,11 +53,11 @@ pub type RequestPermit<'g> = Reservation<&'g Pool>;
 /// A share of the memory for bodies. It is `None` if the body is too small to count.
 pub type BodyPermit = Option<Reservation>;
 
-/// A body in memory, counted as long as this lives.
+/// A body in memory, which holds its memory reservation until it is dropped.
 pub struct HeldBody {
     pub bytes: Bytes,
     counted: BodyPermit,
-    /// The memory of what it is parsed into.
+    /// The memory reserved for the parsed form of the body.
     _parsed: BodyPermit,
 }
 
@@ -84,21 +84,21 @@ impl Admission {
         &self.limits
     }
 
-    /// Takes the permit for one request, and spare memory if the process has no other for it. Dropping them releases them.
+    /// Takes the permit for one request, plus spare memory if the process is short of memory. Both are released on drop.
     pub fn enter(&self, head: &Parts) -> Result<(RequestPermit<'_>, BodyPermit), Failure> {
         let permit = take_one(&self.budget.requests, Holder::NODE).ok_or_else(overloaded)?;
         let spare = (!self.budget.admits_request(0)).then(|| self.spare(head, SPARE_REQUEST_BYTES));
         Ok((permit, spare.transpose()?))
     }
 
-    /// Reserves memory for a request that the process has no room for. The databases that flood the node are refused first.
+    /// Reserves from the spare pool when the process is short of memory. Databases that use the most are refused first.
     #[cold]
     fn spare(&self, head: &Parts, bytes: usize) -> Result<Reservation, Failure> {
         let spare = self.budget.spare_bytes.try_reserve(holder(head), bytes);
         spare.ok_or_else(crowded)
     }
 
-    /// Takes the further permit that a long poll needs. Long polls leave half of the places to other requests.
+    /// Takes the extra permit that a long poll needs. Long polls may use at most half of the request permits.
     pub fn enter_long_poll(&self, head: &Parts) -> Result<RequestPermit<'_>, Failure> {
         take_one(&self.budget.long_polls, holder(head)).ok_or_else(|| {
             let max = self.budget.long_polls.size();
@@ -109,7 +109,7 @@ impl Admission {
         })
     }
 
-    /// Counts bytes that a WebSocket holds among the bodies, until the result is dropped.
+    /// Charges bytes that a WebSocket holds to the memory pool for bodies, until the result is dropped.
     pub fn hold(&self, head: &Parts, bytes: usize) -> Result<BodyPermit, Failure> {
         let mut counted = None;
         // A small request is not refused, because the rest of its transaction may be on its way.
@@ -119,7 +119,7 @@ impl Admission {
         Ok(counted)
     }
 
-    /// Counts what a WebSocket keeps between its requests, until the result is dropped.
+    /// Reserves memory that a WebSocket keeps between its requests, until the result is dropped.
     pub fn keep(&self, head: &Parts, bytes: usize) -> Result<Reservation, Failure> {
         let kept = self.budget.socket_bytes.try_reserve(holder(head), bytes);
         kept.ok_or_else(|| {
@@ -128,29 +128,29 @@ impl Admission {
         })
     }
 
-    /// Whether WebSockets should keep as little as they can.
+    /// Whether memory is low, so that WebSockets should buffer as little as possible.
     pub fn should_shrink_buffers(&self) -> bool {
         self.budget.should_shrink_buffers()
     }
 
-    /// Like [`Self::keep`], but even beyond the bound.
+    /// Like [`Self::keep`], but may exceed the pool's limit.
     pub fn keep_anyway(&self, head: &Parts, bytes: usize) -> Reservation {
         self.budget.socket_bytes.reserve_anyway(holder(head), bytes)
     }
 
-    /// Returns the memory for large messages of WebSockets that are being read.
+    /// Returns the memory pool for large incoming WebSocket messages.
     pub fn message_bytes(&self) -> WaitingPool {
         self.budget.message_bytes.clone()
     }
 
-    /// Counts the copy of an answer that a WebSocket has yet to send. Its request has run, so it cannot be refused.
+    /// Reserves memory for a response that a WebSocket has yet to send. Never fails, since the request has already run.
     pub fn count_answer(&self, bytes: usize) -> BodyPermit {
         let count = || self.budget.answer_bytes.reserve_anyway(Holder::NODE, bytes);
         (bytes > UNCOUNTED_BYTES_MAX).then(count)
     }
 
-    /// Reads and decodes a whole body by `deadline`. The rest of a refused body is discarded until then, and the refusal is the
-    /// same however long that takes.
+    /// Reads and decodes a whole body by `deadline`. A refused body is drained until the deadline, and a timeout while draining does
+    /// not replace the original error.
     pub async fn read(
         &self,
         head: &Parts,
@@ -200,7 +200,7 @@ impl Admission {
                 first = chunk; // a body in one piece is not copied
             } else {
                 if all.capacity() < got {
-                    // Only what has come is counted, so the buffer must not be far larger.
+                    // Only received bytes are reserved, so do not allocate far ahead of them.
                     let capacity = (2 * got).min(announced.unwrap_or(max)).max(got);
                     all.reserve_exact(capacity - all.len());
                 }
@@ -226,12 +226,12 @@ impl Admission {
         }
         let bytes = body.len() + separators(body).min(self.limits.query.values_max) * VALUE_BYTES;
         let pool = &self.budget.parsed_bytes;
-        // The largest request is not refused for its size, and leaves room for small ones.
+        // Cap the reservation, so that even the largest request fits the pool and leaves room for small ones.
         let reserved = pool.try_reserve(holder(head), bytes.min(pool.size() / 4 * 3));
         reserved.map(Some).ok_or_else(|| no_memory("parsed_bytes"))
     }
 
-    /// Grows the share of the bound on all bodies that one body holds, so that it covers `bytes`.
+    /// Grows a body's memory reservation to cover `bytes`.
     fn grow(&self, head: &Parts, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
         if bytes > SMALL_INPUT_BYTES_MAX && !self.budget.admits_request(bytes) {
             *counted = None;
@@ -241,7 +241,7 @@ impl Admission {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(());
         }
-        // A body that has had spare memory goes back among the others.
+        // If the body was charged to the spare pool, move it back to the pool for bodies.
         counted.take_if(|held| !held.is_of(&self.budget.body_bytes));
         let empty = || Reservation::empty(self.budget.body_bytes.clone(), holder(head));
         let held = counted.get_or_insert_with(empty);
@@ -267,7 +267,7 @@ fn separators(json: &[u8]) -> usize {
     count
 }
 
-/// Returns the holder of what a request reserves before its database is looked up.
+/// Returns the holder to which a request's reservations are charged before its database is resolved.
 fn holder(head: &Parts) -> Holder {
     paths::database_of(head).map_or(Holder::NODE, |name| Holder::named(&name))
 }
@@ -287,7 +287,7 @@ pub async fn discard(mut body: BodyDataStream) {
     }
 }
 
-/// Returns the failure for a body that this node broke off, because it was damaged or found no memory.
+/// Returns the failure if this node aborted a body because it was corrupt or memory ran out.
 pub fn body_failure(error: &axum::Error) -> Option<Failure> {
     crc::as_failure(error).or_else(|| cut_off(error))
 }
@@ -300,14 +300,14 @@ pub fn cut_off(error: &(dyn Error + 'static)) -> Option<Failure> {
     is_cut_off.then(crowded)
 }
 
-/// Adds the cause to D1's message. It fits into the frame that closes a WebSocket.
+/// Returns D1's overload error, with low memory as the cause. The message fits in a WebSocket close frame.
 fn crowded() -> Failure {
     let mut failure = overloaded();
     failure.message += " This node has too many clients for its memory.";
     failure
 }
 
-/// Adds the pool to D1's message, which programs look for.
+/// Returns D1's overload error, whose text clients match on, with the name of the exhausted pool added.
 fn no_memory(pool: &str) -> Failure {
     let mut failure = overloaded();
     failure.message +=
@@ -315,7 +315,7 @@ fn no_memory(pool: &str) -> Failure {
     failure
 }
 
-/// The message is D1's own.
+/// Returns D1's overload error, word for word.
 fn overloaded() -> Failure {
     let text = "D1 DB is overloaded. Too many requests queued.";
     Failure::overloaded(text).retry_after(OVERLOADED_WAIT)

@@ -39,7 +39,7 @@ impl Coding {
         (best > 0.0 && best >= plain).then_some(coding)
     }
 
-    /// Returns its weight in a value of `Accept-Encoding`. Zero means that the client does not accept it.
+    /// Returns this coding's `q` weight in an `Accept-Encoding` value. Zero means that the client does not accept it.
     pub(crate) fn weight(self, accepted: &str) -> f32 {
         // Many clients that send `*` are older than zstd.
         let any = || weight_of("*", accepted).filter(|_| self == Self::Gzip);
@@ -55,7 +55,7 @@ impl Coding {
         }
     }
 
-    /// Returns a reader of the content of `data`.
+    /// Returns a reader that decompresses `data`.
     pub(super) fn decoder(self, data: Bytes) -> io::Result<Box<dyn Read + Send>> {
         Ok(match self {
             Self::Gzip => Box::new(MultiGzDecoder::new(data.reader())),

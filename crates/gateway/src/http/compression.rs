@@ -1,9 +1,9 @@
 //! Compresses answers, for clients that accept it and for nodes that have forwarded a request.
 //!
-//! An answer is compressed in steps, as its receiver takes them. The first step runs before the head leaves: if it saves
-//! little, the answer goes as it is.
+//! An answer is compressed in steps, as the receiver reads it. The first step runs before the headers are sent: if it saves little,
+//! the answer is sent uncompressed.
 //!
-//! Between nodes, compression lies outside the CRC, and has headers of its own. The forwarding node undoes it
+//! Between nodes, compression is applied after the CRC, and has headers of its own. The forwarding node undoes it
 //! ([`tidemark_router::http::decompression`]), so its handlers see plain answers.
 //!
 //! Trap: `Accept-Encoding` in a forwarded request is the client's. A node of 0.1.0 passes it on even for a WebSocket, whose
@@ -28,11 +28,11 @@ use tokio::task::yield_now;
 use crate::http::coding::{Coding, Encoder};
 use crate::http::header;
 
-/// A shorter answer fits into about one packet anyway.
+/// Shorter responses are not compressed, since they fit into about one packet.
 const ANSWER_BYTES_MIN: u64 = 1400;
-/// One step takes at most this much of the answer.
+/// The maximum number of bytes compressed in one step.
 const STEP_BYTES_MAX: usize = 256 << 10;
-/// A step up to this size is too short to be worth another thread.
+/// A step up to this size is compressed inline instead of on another thread.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 /// Compression must save one byte in this many.
 const SAVED_ONE_IN: usize = 10;
@@ -56,7 +56,7 @@ impl Compressor {
 
     /// Compresses the answer to a client that sent `accepted` as its `Accept-Encoding`.
     pub(crate) async fn for_client(&self, response: &mut Response, accepted: &HeaderValue) {
-        // A strong ETag names exact bytes.
+        // Do not compress a response with a strong ETag, which identifies its exact bytes.
         if header::text(response.headers(), ETAG).is_none_or(|etag| etag.starts_with("W/"))
             && let Some(coding) = accepted.to_str().ok().and_then(Coding::preferred)
             && self.compress(response, coding).await
@@ -79,7 +79,7 @@ impl Compressor {
         }
     }
 
-    /// Returns whether it has compressed the body.
+    /// Compresses the body if that is worthwhile, and returns whether it did.
     async fn compress(&self, response: &mut Response, coding: Coding) -> bool {
         let length = length(response);
         if length.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN)
@@ -96,7 +96,7 @@ impl Compressor {
         let mut source = Source::new(std::mem::take(response.body_mut()));
         let sample = source.next_step().await;
         let (plain_bytes, is_whole) = (bytes_of(&sample), source.is_complete());
-        // The first few bytes of a stream say nothing about the rest.
+        // A few bytes from the start of a stream do not show how well the rest compresses.
         let is_conclusive = is_whole || plain_bytes > INLINE_BYTES_MAX;
         let pays = |output: &Bytes| {
             !is_conclusive || output.len() < plain_bytes - plain_bytes / SAVED_ONE_IN
@@ -161,7 +161,7 @@ async fn encode(
     encoded.unwrap_or_else(|| Err(io::Error::other("the compression did not finish")))
 }
 
-/// Divides a plain body into steps.
+/// Splits an uncompressed body into chunks, one per compression step.
 struct Source {
     body: BodyDataStream,
     /// This part of the last piece did not fit into its step.
@@ -206,13 +206,13 @@ impl Source {
         pieces
     }
 
-    /// Like [`Self::next_step`], but reports the end or the error that the step before has met.
+    /// Like [`Self::next_step`], but first reports an end of stream or error that the previous step hit.
     async fn try_next_step(&mut self) -> io::Result<Option<Vec<Bytes>>> {
         match self.end.take() {
             None => Ok(Some(self.next_step().await)),
             Some(Ok(())) => Ok(None),
             Some(Err(error)) => {
-                // The server sends what it has before it drops the connection.
+                // Yield, so that the server flushes its output before the error drops the connection.
                 yield_now().await;
                 Err(io::Error::other(error))
             }

@@ -22,10 +22,10 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 use crate::access::is_loopback;
 use crate::http::paths::APPS;
 
-/// How long a browser may remember that a kind of request is allowed.
+/// How long a browser may cache the result of a preflight request.
 const REMEMBERED: Duration = Duration::from_secs(3600);
 
-/// Where pages come from, such as `https://app.example`; or `*` for anywhere.
+/// A web origin such as `https://app.example`, or `*` for any.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Origin(String);
@@ -72,8 +72,8 @@ pub(crate) fn allow(origins: &[Origin], headers: &HeaderMap) -> bool {
     })
 }
 
-/// Whether a browser's page may send this request. An app's token is its only guard, so any page may. But test users' tokens are
-/// given only to pages on this machine.
+/// Whether a browser's page may send this request. App routes rely only on tokens, so any origin is allowed. But test users' tokens
+/// are given only to pages on this machine.
 pub(crate) fn allow_for_app(path: &str, headers: &HeaderMap) -> bool {
     let Some(origin) = path
         .strip_prefix(APPS)
@@ -89,7 +89,7 @@ pub(crate) fn allow_for_app(path: &str, headers: &HeaderMap) -> bool {
 
 /// Answers the request of an allowed page, or its preflight.
 pub(crate) async fn answer(router: Router, request: Request) -> Result<Response, Infallible> {
-    // From here on it does not count as a foreign page, not even at a node that it is forwarded to.
+    // Strip the cross-site headers, so that neither this node nor one that it forwards to refuses the request.
     let router = router.map_request(|mut request: Request| {
         request.headers_mut().remove(ORIGIN);
         request.headers_mut().remove(SEC_FETCH_SITE);
@@ -115,8 +115,8 @@ struct AnyOrigin {
     vary: Option<HeaderValue>,
 }
 
-/// Lets any page read the answer to a URL that has its own token. A shared cache gives one copy to all pages, and many CDNs
-/// ignore `Vary: origin`. So this answer must not depend on who asked first.
+/// Lets any page read the answer to a URL that has its own token. A shared cache gives one copy to all pages, and many CDNs ignore
+/// `Vary: origin`. So this answer must not depend on the request's origin.
 pub fn allow_any(response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));

@@ -19,7 +19,7 @@ pub(crate) use tidemark_router::http::{HEALTH, READY};
 
 /// The prefix of Tidemark's additions to D1's API.
 pub const OWN: &str = "/tidemark/v1/";
-/// The prefix of the only routes that end users' tokens open.
+/// The prefix of the only routes that accept end users' tokens.
 pub const APPS: &str = "/tidemark/v1/apps/";
 
 /// Names the database, for libSQL's clients that can send it.
@@ -85,7 +85,7 @@ pub fn variables<T>(path: Result<Path<T>, PathRejection>) -> Result<T, Failure> 
     Ok(parts)
 }
 
-/// Reads a value. A failure names the field that has caused it.
+/// Deserializes a value. An error names the invalid field.
 pub fn parse_fields<'a, T: Deserialize<'a>>(from: impl Deserializer<'a>) -> Result<T, Failure> {
     serde_path_to_error::deserialize(from).map_err(|error| malformed(&error))
 }

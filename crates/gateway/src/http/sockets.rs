@@ -1,7 +1,7 @@
-//! Bounds what stays open: the WebSockets of clients, their streams over HTTP, and the connections that relay them.
+//! Limits long-lived connections: clients' WebSockets, their HTTP streams, and the connections that relay them.
 //!
-//! These never time out, so they must not use up the places of queries. A handler takes a permit here and puts it into its
-//! response. The server then gives back the place of the connection, and keeps this permit instead.
+//! These never time out, so they must not use up the connection slots for queries. A handler takes a permit here and puts it into its
+//! response. The server then releases the connection's slot, and holds this permit instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_protocol::Failure;
 use tokio_util::sync::CancellationToken;
 
-/// How long a client should wait that got no permit.
+/// The retry delay for a client that got no permit.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
-/// About the memory of a subscriber's socket, or of a connection that relays one.
+/// The approximate memory of a subscriber's socket, or of a connection that relays one.
 pub const SUBSCRIBER_BYTES: usize = 16 << 10;
-/// About the memory of a libSQL client's WebSocket.
+/// The approximate memory of a libSQL client's WebSocket.
 pub const LIBSQL_BYTES: usize = 40 << 10;
 
 /// Counts the sockets and streams of one node.
 pub struct Sockets {
     budget: Arc<Budget>,
-    /// The server cancels it when it closes its connections.
+    /// Cancelled when the server closes its connections.
     pub closing: CancellationToken,
 }
 

@@ -29,7 +29,7 @@ pub use self::socket::{SEND_WAIT, Socket};
 
 /// How long a socket stays open without an accepted `hello`.
 pub const HELLO_WAIT: Duration = Duration::from_secs(75);
-/// Longest reason that a frame can close a socket with.
+/// The maximum length of the reason in a close frame.
 const REASON_BYTES_MAX: usize = 123;
 
 pub type Io = TokioIo<Upgraded>;
@@ -52,7 +52,7 @@ impl Upgrade {
         })
     }
 
-    /// Returns the response, and the connection that follows it.
+    /// Returns the upgrade response, and a future of the upgraded connection.
     pub fn accept(self) -> (Response, impl Future<Output = Option<Io>>) {
         let headers = [
             (CONNECTION, "upgrade"),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
-/// Upper bound of the first bucket, in nanoseconds. Each of the others has twice that of the one before.
+/// The upper bound of the first bucket, in nanoseconds. Each further bucket doubles it.
 const FIRST_NS: u64 = 50_000;
 /// The last of the bounded buckets ends at 26 s.
 const BOUNDED: usize = 20;
@@ -51,7 +51,7 @@ impl EncodeMetric for Durations {
     #[expect(clippy::cast_precision_loss, reason = "seconds for people")]
     fn encode(&self, mut encoder: MetricEncoder) -> Result<(), fmt::Error> {
         let seconds = |ns: u64| ns as f64 / 1e9;
-        // What is counted meanwhile may be in one figure and not in another, as with any scrape.
+        // The loads are not one snapshot, so the counts and the sum may differ by concurrent observations.
         let counts = self.0.counts.each_ref();
         let counts = counts.map(|count| count.load(Ordering::Relaxed));
         let bounds = (0..BOUNDED).map(|at| seconds(FIRST_NS << at));
@@ -96,7 +96,7 @@ mod tests {
         let ours = told(&registry);
         let mut registry = Registry::default();
         registry.register("took", "Time", theirs);
-        // Of a sum only the last digits may differ.
+        // Leave the sum out of the comparison, since its last digits may differ.
         let counts = |text: &str| {
             let lines = text.lines().filter(|line| !line.starts_with("took_sum"));
             lines.map(str::to_owned).collect::<Vec<_>>()

@@ -24,7 +24,7 @@ pub(crate) fn is_plain_wanted(headers: &HeaderMap) -> bool {
     plain
 }
 
-/// Rewrites a text of OpenMetrics.
+/// Converts OpenMetrics text to Prometheus' text format.
 pub(crate) fn plain(openmetrics: &str) -> String {
     let mut out = String::with_capacity(openmetrics.len());
     // A family's name depends on its type, which follows the help.

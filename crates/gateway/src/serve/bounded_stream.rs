@@ -3,8 +3,8 @@
 //! hyper doubles the read buffer of an HTTP/1.1 connection whenever a read fills it, up to 400 KiB, and an idle connection keeps it.
 //! Its own bound on the buffer would also bound the head of a request. So no read gets enough to make the buffer grow beyond 16 KiB.
 //!
-//! Heads, small bodies and halves of messages are in no pool. If a crowd has nearly filled the memory with them, the reads of those
-//! who keep sending fail, which closes their connections. The connections of other nodes are spared.
+//! No pool counts headers, small bodies and partial messages. If many connections have nearly filled the memory with them, reads fail
+//! for clients that keep sending, which closes their connections. The connections of other nodes are exempt.
 
 use std::io;
 use std::pin::Pin;
@@ -29,7 +29,7 @@ pub(super) struct BoundedStream<S> {
     place: Arc<Mutex<Place>>,
     /// The bytes that were read since the last write.
     unanswered: usize,
-    /// Bytes were dropped, so nothing that follows them may be read.
+    /// Input was dropped for lack of memory, so all later reads must fail.
     is_cut_off: bool,
     write_timeout: WriteTimeout,
 }
@@ -57,7 +57,7 @@ impl<S> BoundedStream<S> {
     }
 }
 
-/// What a connection speaks.
+/// The protocol of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Protocol {
     #[default]

@@ -50,7 +50,7 @@ impl Future for Wait {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        // Only the connection's own task comes here.
+        // The lock is uncontended: only the connection's own task takes it.
         let mut alarm = self.alarm.lock();
         let until = self.until.into();
         let alarm = alarm.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));

@@ -37,15 +37,15 @@ use super::{ServeConfig, Service, StopSignals};
 use crate::http::admission::discard;
 use crate::http::{cors, envelope};
 
-/// A client holds further requests back, or opens another connection.
+/// The maximum number of concurrent streams. Beyond it, a client queues requests or opens another connection.
 const STREAMS_MAX: u32 = 256;
-/// A client may send this much of one body ahead, and twice as much in all. It allows 20 MB/s over a round trip of 200 ms.
+/// The flow-control window of a stream; the connection's is twice that. It allows 20 MB/s at a 200 ms round trip.
 const WINDOW_BYTES: u32 = 4 << 20;
-/// This much of one answer may wait for the socket.
+/// The size of each stream's send buffer.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
-/// The library's default would refuse a token that names many databases.
+/// The header size limit. hyper's default would refuse a token that names many databases.
 const HEAD_BYTES_MAX: u32 = 256 << 10;
-/// After GOAWAY, an idle connection waits this long for requests that are on their way. An idle client may never confirm it.
+/// After GOAWAY, an idle connection waits this long for requests in flight. An idle client may never acknowledge it.
 const GOAWAY_WAIT: Duration = Duration::from_secs(1);
 /// An answer waits this long for the rest of a body that its handler did not read.
 const UNREAD_WAIT: Duration = Duration::from_secs(2);
@@ -117,7 +117,7 @@ async fn answer(
     service: Arc<Service>,
     mut request: Request<Incoming>,
 ) -> Result<Response<StreamBody>, Infallible> {
-    // Handlers read the host where HTTP/1.1 has it.
+    // Copy `:authority` to `Host`, where handlers look for it.
     if let Some(Ok(host)) = request.uri().authority().map(|host| host.as_str().parse()) {
         request.headers_mut().insert(HOST, host);
     }
@@ -161,7 +161,7 @@ async fn answer_and_discard(
     response
 }
 
-/// Hands new streams to [`serve`]. That takes them before it reads more, so [`STREAMS_MAX`] bounds the queue.
+/// An executor that queues new streams for [`serve`], which drains it before reading more. So [`STREAMS_MAX`] bounds it.
 #[derive(Clone)]
 struct Opener(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 

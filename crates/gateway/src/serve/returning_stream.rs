@@ -11,7 +11,7 @@ use tidemark_host::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-/// The borrower's side. It is `None` only while it is dropped.
+/// A stream that is sent back to the server when dropped. The field is `None` only during the drop.
 pub(super) struct ReturningStream(Option<(Box<dyn Io>, Back)>);
 
 /// Returns the stream to its lender.

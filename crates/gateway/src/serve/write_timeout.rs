@@ -1,7 +1,7 @@
 //! Times writes out if the peer reads nothing.
 //!
-//! The node gives up an answer when the client has not taken a byte for a while. A slow client is served to the end,
-//! if the node sees it read: Linux reports room only when a third of the send buffer is free.
+//! The node aborts a response when the client has not read a byte for a while. A slow client is served to the end, if the node sees
+//! it read: Linux reports room only when a third of the send buffer is free.
 
 use std::io;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use tokio::time::{Sleep, sleep};
 /// Bounds how long a write may stall.
 pub(super) struct WriteTimeout {
     limit: Duration,
-    /// Runs while a write waits.
+    /// The timer, which runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 

@@ -15,7 +15,7 @@ pub(super) const LOOKED_AT_BYTES_MAX: usize = 16 << 10;
 /// This marks text that was left out.
 const MORE: &str = " …";
 
-/// Joins the statements of a request into one text. Neighbours that differ only in literals appear once.
+/// Joins the statements of a request into one text. Consecutive statements that differ only in literals appear once.
 pub(crate) fn without_literals(statements: &[Statement]) -> String {
     let mut all = String::new();
     let mut before = None;
@@ -60,7 +60,7 @@ fn replaced(sql: &str, budget: &mut usize) -> String {
     let is_closed = tokens
         .last()
         .is_none_or(|last| last.kind != TokenKind::Unclosed);
-    // The last token of a truncated text may be part of something else.
+    // Drop the last token of a truncated text, since it may be incomplete.
     let whole = is_closed && looked_at.len() == sql.len();
     let count = tokens.len().saturating_sub(usize::from(!whole));
     let mut text = write(&tokens[..count], looked_at.len());

@@ -10,7 +10,7 @@ const DURATION_MAX_US: u64 = 600_000_000;
 /// One significant digit keeps a duration within ten percent.
 const DIGITS: u8 = 1;
 
-/// All requests of a database in an hour.
+/// The totals of one database's requests in one hour.
 #[derive(Clone, Debug, Default)]
 pub struct HourFigures {
     /// Requests that wrote nothing.
@@ -22,12 +22,12 @@ pub struct HourFigures {
     pub answer_bytes: u64,
     /// Time in SQLite.
     pub duration: Duration,
-    /// The distribution of that time, in microseconds. Only recent hours have one.
+    /// A histogram of the time in SQLite per request, in microseconds. Only recent hours have one.
     durations: Option<Histogram<u32>>,
 }
 
 impl HourFigures {
-    /// Counts a request. Returns whether that began a distribution, which it does only if `has_room`.
+    /// Counts a request. Returns whether it allocated the histogram, which it does only if `has_room`.
     pub(super) fn add(&mut self, tally: &Tally, answer_bytes: u64, has_room: bool) -> bool {
         match tally.wrote {
             true => self.write_queries += 1,
@@ -49,7 +49,7 @@ impl HourFigures {
         begins
     }
 
-    /// Adds other figures. The sum has a distribution only if both have one.
+    /// Adds `other` to these totals. The sum has a histogram only if both have one.
     pub fn merge(&mut self, other: &Self) {
         self.read_queries += other.read_queries;
         self.write_queries += other.write_queries;
@@ -61,7 +61,7 @@ impl HourFigures {
         self.durations = both.and_then(|(mut sum, other)| sum.add(other).ok().map(|()| sum));
     }
 
-    /// Returns whether there was a distribution.
+    /// Frees the histogram, and returns whether there was one.
     pub(super) fn drop_distribution(&mut self) -> bool {
         self.durations.take().is_some()
     }

@@ -26,7 +26,7 @@ use tracing::warn;
 const LOOK_EVERY_BYTES: u64 = 4 << 20;
 /// Bytes that are read at a time.
 const CHUNK_BYTES: usize = 256 << 10;
-/// What a file takes on the disk, however small.
+/// The minimum disk space charged for a file.
 const FILE_BYTES_MIN: u64 = 4096;
 /// How long a client should wait after the spool was full.
 const FULL_WAIT: Duration = Duration::from_secs(30);
@@ -34,25 +34,25 @@ const FULL_WAIT: Duration = Duration::from_secs(30);
 /// The prefix of the folders in which files are converted.
 pub const CONVERSION_PREFIX: &str = "converting-";
 
-/// The place and the limits of the spool.
+/// The directory and the limits of the spool.
 #[derive(Clone, Debug)]
 pub struct SpoolConfig {
-    /// The node's budget, which bounds the number and the bytes of all files. Over it: 429.
+    /// The node's budget, which limits the number and total size of the files. Beyond that, requests get a 429.
     pub budget: Arc<Budget>,
     /// The directory. It is created if it is missing, and emptied.
     pub directory: DiskPath,
-    /// Bytes of one file to import. Over it: 413. 5 GiB.
+    /// The maximum size of a file to import; a larger one gets a 413. The default is 5 GiB.
     pub import_bytes_max: u64,
-    /// Bytes that are left free on the disk for the log. 256 MiB.
+    /// The disk space that is kept free for the Raft log. The default is 256 MiB.
     pub free_bytes_min: u64,
-    /// How long a file or an upload link lasts. 1 h.
+    /// How long a file or an upload link lasts. The default is 1 h.
     pub age_max: Duration,
     /// The program that converts files, see [`tidemark_protocol::convert`]. Without it, only SQL goes in and out.
     pub converter: Option<PathBuf>,
 }
 
 impl SpoolConfig {
-    /// Returns the default limits.
+    /// Returns a configuration with the default limits.
     pub fn new(directory: DiskPath) -> Self {
         Self {
             budget: Arc::default(),
@@ -65,7 +65,7 @@ impl SpoolConfig {
     }
 }
 
-/// Why a file cannot be kept.
+/// Why a file cannot be stored in the spool.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpoolError {
@@ -104,7 +104,7 @@ impl From<SpoolError> for Failure {
     }
 }
 
-/// The directory, and how much is in it.
+/// The directory for the temporary files of imports and exports.
 #[derive(Debug)]
 pub struct Spool {
     pub config: SpoolConfig,
@@ -119,7 +119,7 @@ impl Spool {
             if is_ours(&path) && path.is_file() {
                 path.remove_file()?;
             } else if is_conversion_folder(&path) {
-                // A converter that outlived its node may still write there: then the next start removes it.
+                // This can fail while an orphaned converter still writes to the folder. The next start tries again.
                 let _ = path.remove_dir_all();
             }
         }
@@ -156,7 +156,7 @@ impl Spool {
         made.expect("making a file does not panic")
     }
 
-    /// Takes room for a file.
+    /// Reserves a slot and the minimum size for a new file.
     fn count(self: &Arc<Self>) -> Result<Counted, SpoolError> {
         let budget = &self.config.budget;
         let (files, max) = (&budget.spool_files, budget.spool_files.size());
@@ -171,7 +171,7 @@ impl Spool {
         Ok(counted)
     }
 
-    /// Takes over a file on the same disk.
+    /// Moves a file on the same disk into the spool.
     pub fn adopt(self: &Arc<Self>, path: &DiskPath) -> Result<Arc<SpoolFile>, SpoolError> {
         let mut spooled = self.create()?.spooled;
         spooled.bytes = path.size().map_err(io_at("find"))?;
@@ -180,14 +180,14 @@ impl Spool {
         Ok(Arc::new(spooled))
     }
 
-    /// Whether more than half of either limit is used, or of the room on the disk.
+    /// Whether the spool uses more than half of its file limit, its byte limit or the available disk space.
     pub fn is_half_full(&self) -> bool {
         let budget = &self.config.budget;
         let pools = [&budget.spool_files, &budget.spool_bytes];
         pools.iter().any(|pool| pool.used() > pool.size() / 2) || self.check_share().is_err()
     }
 
-    /// Fails if no further file may begin.
+    /// Fails if there is no room for a new file.
     pub fn check_room(&self) -> Result<(), SpoolError> {
         let files = &self.config.budget.spool_files;
         match files.used() < files.size() {
@@ -196,7 +196,7 @@ impl Spool {
         }
     }
 
-    /// Fails if the files take more of the disk than they leave to the databases.
+    /// Fails if the spool's files take more disk space than remains free for the databases.
     fn check_share(&self) -> Result<(), SpoolError> {
         let (used, free) = (self.config.budget.spool_bytes.used(), self.free_bytes()?);
         match used as u64 > free {
@@ -205,7 +205,7 @@ impl Spool {
         }
     }
 
-    /// Bytes that more files may take now.
+    /// Returns how many bytes new files may still take.
     pub fn room_bytes(&self) -> Result<u64, SpoolError> {
         let pool = &self.config.budget.spool_bytes;
         let on_disk = self
@@ -248,7 +248,7 @@ pub struct SpoolWriter {
 }
 
 impl SpoolWriter {
-    /// Lets the file of an import take only half of the room, because its pages need the rest.
+    /// Limits the spool to half of the available disk space while writing, since the imported pages need the rest.
     pub fn for_import(self) -> Self {
         Self {
             keeps_to_share: true,
@@ -293,7 +293,7 @@ pub struct SpoolFile {
     counted: Counted,
 }
 
-/// A file's part of the bounds.
+/// A file's reservations against the spool's limits.
 #[derive(Debug)]
 struct Counted {
     spool: Arc<Spool>,
@@ -331,7 +331,7 @@ impl SpoolFile {
         })?;
         let bytes = self.bytes;
         let held = stream::iter((0..bytes).step_by(CHUNK_BYTES)).then(move |offset| {
-            // The file stays in the spool as long as its answer is sent.
+            // The closure holds `self`, so the file stays in the spool while the response is sent.
             let (opened, length) = (
                 opened.clone(),
                 (self.bytes - offset).min(CHUNK_BYTES as u64),
@@ -354,7 +354,7 @@ impl Drop for SpoolFile {
                 warn!(path = %path.display(), %error, "a file in transit stays");
             }
         };
-        // Freeing a large file takes a while, which the runtime's threads must not spend.
+        // Deleting a large file is slow, so do it on a blocking thread.
         match Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(remove)),
             Err(_) => remove(),
@@ -375,7 +375,7 @@ pub async fn read(file: &DiskFile, offset: u64, length: u64) -> io::Result<Vec<u
     spawn_blocking(move || file.read_exact_at(&mut bytes, offset).map(|()| bytes)).await?
 }
 
-/// Whether a file is named as those made here.
+/// Whether a file is named like a spool file: a number with `.sql`.
 fn is_ours(path: &DiskPath) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
     name.and_then(|name| name.strip_suffix(".sql"))

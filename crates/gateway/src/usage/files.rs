@@ -1,6 +1,6 @@
 //! Keeps the usage in one file for each day. A line is a [`DatabaseUsage`] in JSON, and the lines of a database add up.
 //!
-//! Each save appends what has changed, and syncs it. A file that has grown to several times its sum is replaced by that sum.
+//! Each save appends what has changed, and syncs it. A file that has grown severalfold is compacted to one line per database.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write};
@@ -13,9 +13,9 @@ use tidemark_protocol::usage::DatabaseUsage;
 
 use super::add;
 
-/// The files of so many days before today are kept.
+/// The number of past days whose files are kept.
 const DAYS_KEPT: usize = 35;
-/// A file is summed up when it has grown to this many times its last sum, and to [`SUMMED_BYTES_MIN`].
+/// A file is compacted once it exceeds this multiple of its last compacted size, and [`SUMMED_BYTES_MIN`].
 const GROWTH_MAX: u64 = 4;
 const SUMMED_BYTES_MIN: u64 = 1 << 20;
 
@@ -43,12 +43,12 @@ impl Day {
     }
 }
 
-/// The folder of the files. All its methods block.
+/// The folder of usage files. All methods block.
 pub(super) struct Files {
     folder: DiskPath,
-    /// The counts that are not saved yet are of this day.
+    /// The day to which the unsaved counts belong.
     day: Day,
-    /// The size of that day's file when it was last summed up.
+    /// The size of the current file after its last compaction.
     summed_bytes: u64,
 }
 
@@ -65,8 +65,8 @@ impl Files {
         self.folder.join(day.to_string())
     }
 
-    /// Saves the counts that `take` gives up. On a full disk it does not take them. After any other failure they are lost, because
-    /// some of them may be in the file.
+    /// Saves the counts that `take` drains. On a full disk, `take` is not called. After any other failure the counts are dropped,
+    /// because some may already be in the file.
     pub(super) fn save(
         &mut self,
         take: impl FnOnce() -> Vec<DatabaseUsage>,
@@ -84,7 +84,7 @@ impl Files {
             return Ok(());
         }
         let (path, mut lines) = (self.path(day), Vec::new());
-        // A crash may have left half a line.
+        // Start on a new line, since a crash may have left a partial one.
         lines.push(b'\n');
         write_lines(&counts, &mut lines)?;
         let is_new = !path.try_exists()?;
@@ -111,7 +111,7 @@ impl Files {
         Ok(())
     }
 
-    /// Counts the days that have a file, so that a clock which has jumped ahead removes nothing.
+    /// Removes the oldest files. It goes by their number and not their age, so a clock that jumps ahead removes nothing.
     fn remove_old(&self, today: Day) -> io::Result<()> {
         let earlier = self.days()?.into_iter().rev().filter(|day| *day < today);
         for day in earlier.skip(DAYS_KEPT) {
@@ -150,7 +150,7 @@ impl Files {
                 regions: Vec::new(),
             };
             let sum = sums.entry(uuid).or_insert_with(empty);
-            // A request may have ended after its database had gone.
+            // The name is empty if a request ended after its database had left the node.
             if !name.is_empty() {
                 sum.name = name;
             }
@@ -192,7 +192,7 @@ mod tests {
         (1..=databases).map(one).collect()
     }
 
-    /// At stake: a bill that is too high or too low after a file was summed up, or after a crash in the middle of a line.
+    /// Guards against a wrong bill after a file was compacted, or after a crash in the middle of a line.
     #[test]
     fn sums_survive_summing_up_and_half_a_line() {
         let (home, today) = (TempDir::new().unwrap(), Day::of(DAY_MS));

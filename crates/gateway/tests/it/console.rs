@@ -21,7 +21,7 @@ async fn page_and_all_that_it_names_need_no_token() {
         .filter(|part| part.starts_with("console/"));
     let mut named: Vec<_> = named.map(|path| format!("/{path}")).collect();
     assert!(named.len() > 3, "{named:?}");
-    // What scripts load is in no tag, but built beside them.
+    // Files that scripts load appear in no HTML tag, so take them from the build folder.
     for built in std::fs::read_dir("console/dist").unwrap() {
         let name = built.unwrap().file_name().into_string().unwrap();
         if !name.ends_with(".gz") {
@@ -36,8 +36,8 @@ async fn page_and_all_that_it_names_need_no_token() {
     assert_eq!(server.get(MAP).await.status, 401);
 }
 
-/// At stake: a query can be typed and run within 3 s on a line of 400 kbit/s with 400 ms there and back. All that the page
-/// waits for takes 0.7 s of that; what is loaded later is in no tag.
+/// The console must be usable within 3 s at 400 kbit/s and a 400 ms round trip. The files that block the page take 0.7 s of that.
+/// Lazily loaded files appear in no HTML tag.
 #[tokio::test]
 async fn page_waits_for_little() {
     let server = Server::leading().await;

@@ -1,4 +1,4 @@
-//! Every failure that is described can be had, and comes as it is described.
+//! Every error in the OpenAPI description can be provoked, and matches its description.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -172,7 +172,7 @@ impl Clock for Still {
     }
 }
 
-/// Serves a node that fails like this.
+/// Serves a mock node that fails with `kind`.
 async fn serve(kind: FailureKind, key: &SigningKey) -> Api {
     let mut config = GatewayConfig::new(Identity {
         node: NodeId(1),
@@ -226,7 +226,7 @@ async fn serve(kind: FailureKind, key: &SigningKey) -> Api {
     Api::new(&format!("http://{address}"))
 }
 
-/// The path of an operation on this database, or on one that there is not.
+/// The path of an operation, on the test database or on a missing one, depending on `kind`.
 fn path(operation: &Operation, kind: FailureKind) -> String {
     if operation.path == FIRST_USE {
         return FIRST_USE.replace("{database}", "tenant");
@@ -301,7 +301,7 @@ fn body(operation: &Operation, kind: FailureKind) -> String {
     }
 }
 
-/// Asks so that it fails like this.
+/// Sends a request that makes `operation` fail with `kind`.
 async fn provoke(operation: &Operation, kind: FailureKind) -> tidemark_tests::Reply {
     let key = SigningKey::generate();
     let api = serve(kind, &key).await;
@@ -340,13 +340,13 @@ async fn provoke(operation: &Operation, kind: FailureKind) -> tidemark_tests::Re
     reply.expect("the node answers")
 }
 
-/// Failures that this node cannot have.
+/// Errors that the mock node cannot produce.
 const ELSEWHERE: [(&str, &str); 6] = [
-    // Of a file on its way: the gateway's own tests have them.
+    // Upload errors, which the gateway's own tests cover.
     ("/tidemark/v1/uploads/{secret}", "deadline"),
     ("/tidemark/v1/uploads/{secret}", "too_large"),
     ("/tidemark/v1/uploads/{secret}", "internal"),
-    // Of the disk.
+    // Disk errors.
     ("/tidemark/v1/audit", "internal"),
     ("/tidemark/v1/usage", "deadline"),
     ("/tidemark/v1/usage", "unavailable"),

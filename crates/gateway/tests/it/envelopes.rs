@@ -120,7 +120,7 @@ async fn pages_of_other_sites_are_refused_where_no_token_is_needed() {
         let got = server.get(DATABASES).header(name, value);
         got.await.failure(403, 7403, "forbidden");
     }
-    // A name that somebody has made to lead here.
+    // DNS rebinding: a foreign host name that resolves to this node.
     let rebound = server.query(SELECT).header("host", "example.com:8787");
     let rebound = rebound.header("origin", "http://example.com:8787");
     rebound.await.failure(403, 7403, "forbidden");
@@ -141,7 +141,7 @@ async fn pages_of_other_sites_are_refused_where_no_token_is_needed() {
     got.await.result();
 }
 
-/// At stake: a name made to lead to this machine, whose pages read here as if it were their own site.
+/// DNS rebinding: pages of a foreign site whose name resolves to this machine must not be able to read data.
 #[tokio::test]
 async fn where_no_token_is_needed_what_reads_must_know_the_node() {
     let known = |config: &mut GatewayConfig| config.urls = vec!["http://tide.test:8787".to_owned()];
@@ -162,7 +162,7 @@ async fn where_no_token_is_needed_what_reads_must_know_the_node() {
             server.get(path).header("host", host).await.result();
         }
     }
-    // What a Worker's binding says.
+    // The `Host` header that a Worker's binding sends.
     let got = server.query(SELECT).header("host", "d1").await;
     got.result();
     let server = Server::leading_with(with_tokens).await;

@@ -1,5 +1,4 @@
-//! What a node that does not lead passes on, and what it says when that fails. A write that may have
-//! happened must never be reported as one that did not.
+//! Forwarding to the leader, and the errors when it fails. A write that may have happened must never be reported as one that did not.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +18,7 @@ use crate::Server;
 
 const INSERT: &str = r#"{"sql":"insert into t values (?)","params":["ü"]}"#;
 
-/// The whole answer of a node that has nothing to say.
+/// A node's complete 204 response, with its CRC header.
 fn no_content() -> String {
     let guard = MessageCrc::of(&["204"], std::iter::empty(), Some(body_crc([])));
     format!("HTTP/1.1 204 No Content\r\ntidemark-guard: {guard}\r\n\r\n")
@@ -121,7 +120,7 @@ async fn request_without_a_name_gets_one_on_the_way() {
     assert_ne!(first.call.request, second.call.request, "they are two");
 }
 
-/// At stake: other SQL than the client's, or the same under another name, counts.
+/// Corruption in transit must not make the leader run different SQL, or the same SQL under another request id.
 #[tokio::test]
 async fn request_that_was_damaged_between_nodes_is_not_run() {
     let primary = Server::leading().await;
@@ -129,7 +128,7 @@ async fn request_that_was_damaged_between_nodes_is_not_run() {
     for damaged in [
         passed().header("x-d1-bookmark", "first-primary"),
         passed().body(INSERT.replace("into t", "into u")),
-        // Whose guard was damaged beyond recognition.
+        // A forwarded request whose CRC header was lost.
         primary
             .query(INSERT)
             .header("tidemark-forwarded-by", "00000000000000c3"),
@@ -145,10 +144,10 @@ async fn request_that_was_damaged_between_nodes_is_not_run() {
     assert_eq!(primary.node.executed().len(), 1);
 }
 
-/// At stake: a client believes what no node has said.
+/// A client must never receive a response that was corrupted between nodes.
 #[tokio::test]
 async fn answer_that_was_damaged_between_nodes_is_not_passed_back() {
-    // Another status than the one that was sent.
+    // The status is corrupted.
     let damaged = upstream(|mut stream, _| async move {
         let answer = no_content().replace("204 No Content", "200 OK");
         stream.write_all(answer.as_bytes()).await.unwrap();
@@ -162,7 +161,7 @@ async fn answer_that_was_damaged_between_nodes_is_not_passed_back() {
     let got = replica.get(&path).await;
     got.failure(503, 7905, "unavailable");
 
-    // Another body: it has to break off, as its head has left.
+    // The body is corrupted. The headers are already sent, so the response must be aborted.
     let damaged = upstream(|mut stream, _| async move {
         let guard = MessageCrc::of(&["200"], std::iter::empty(), Some(body_crc([&b"one"[..]])));
         let answer =
@@ -277,7 +276,7 @@ async fn silent_node_is_not_waited_for_where_nobody_is_to_follow_it() {
     assert_eq!(got.header("retry-after"), Some("1"));
 }
 
-/// At stake: a leader that hands over and stops in order answers what it has, and takes no connections.
+/// A leader that shuts down gracefully refuses new connections, but answers the requests in flight.
 #[tokio::test]
 async fn answer_of_a_leader_that_stops_is_waited_for() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -286,8 +285,7 @@ async fn answer_of_a_leader_that_stops_is_waited_for() {
     let (mut stream, _) = listener.accept().await.unwrap();
     drop(listener);
     learns(&follower, None).await;
-    // As long as it takes another follower to give a silent node up, which began later: by then this one has
-    // been asked for a sign of life as well.
+    // Wait until a second follower, started later, has given up on a silent node. By then the first follower has tried a health check too.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let other = follower_of(&format!("http://{}", silent.local_addr().unwrap())).await;
     let given_up = tokio::spawn(other.query(INSERT).send());
@@ -308,7 +306,7 @@ async fn node_that_leads_no_more_passes_on_what_it_had_let_in() {
     asking.await.unwrap().result();
     assert_eq!(successor.node.executed().len(), 1);
 
-    // Whoever passed it on looks for itself, and an outage is believed.
+    // A request that was already forwarded is not forwarded again: its sender finds the leader. An outage is not retried either.
     deposed.node.script([not_leading()]);
     let passed = deposed.query(INSERT).passed_on();
     passed.await.failure(503, 7905, "unavailable");
@@ -410,7 +408,7 @@ async fn databases_are_the_primarys_business() {
     assert!(request.is_some());
     assert!(replica.node.created().is_empty());
 
-    // The replica has not heard of it yet and asks the primary.
+    // The replica does not have the new database yet, and asks the primary.
     let result = replica.get(&format!("{DATABASES}/fresh")).await.result();
     assert_eq!(result["name"], "fresh");
     let listed = replica
@@ -441,7 +439,7 @@ async fn catalogue_is_looked_up_here_when_the_primary_is_gone() {
         );
         let got = replica.get(DATABASES).await;
         assert_eq!(got.json()["result_info"]["total_count"], 1);
-        // It may have been created a moment ago.
+        // An unknown database gives 503, not 404: it may have just been created.
         let got = replica.get(&format!("{DATABASES}/fresh")).await;
         got.failure(503, 7905, "unavailable");
     }
@@ -490,7 +488,7 @@ async fn only_what_concerns_the_request_travels() {
     }
 }
 
-/// A node that goes on looking for the leader, and follows `upstream` so far.
+/// A node that follows `upstream`, and waits for a new leader if that one fails.
 async fn follower_of(upstream: &str) -> Server {
     let server = Server::replica_of(upstream).await;
     server.node.set_election_wait(Duration::from_secs(2));
@@ -498,13 +496,13 @@ async fn follower_of(upstream: &str) -> Server {
     server
 }
 
-/// How a node says that it does not lead.
+/// The error of a node that is not the leader.
 fn not_leading() -> Reply {
     let failure = Failure::new(FailureKind::Unavailable, "this node does not lead");
     Reply::Fail(failure.retry_after(Duration::from_millis(200)))
 }
 
-/// Has `follower` learn of `leader` once it has tried the one before.
+/// Switches `follower` to `leader` once it has received a request.
 async fn learns(follower: &Server, leader: Option<String>) {
     until(|| !follower.node.executed().is_empty()).await;
     follower.node.follow(leader);
@@ -577,7 +575,7 @@ async fn follower_that_is_elected_repeats_a_read_that_its_leader_did_not_answer(
     assert_eq!(follower.node.executed().len(), 2);
 }
 
-/// A follower whose leader takes a request and is gone before it answers, and the successor, who does `then`.
+/// Returns a follower whose leader accepts a request and dies before answering, and a successor that replies with `then`.
 async fn without_leader(then: Reply) -> (Server, Server) {
     let leader = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let follower = follower_of(&format!("http://{}", leader.local_addr().unwrap())).await;
@@ -595,7 +593,7 @@ async fn without_leader(then: Reply) -> (Server, Server) {
     (follower, successor)
 }
 
-/// At stake: a client that sends each request once must not hear of the death of a leader that it never spoke to.
+/// The follower must hide the leader's crash from a client that does not retry.
 #[tokio::test]
 async fn what_may_have_been_done_is_asked_for_again_under_its_name() {
     let name = "11111111-2222-4333-8444-555555555555";
@@ -619,7 +617,7 @@ async fn what_may_have_been_done_is_asked_for_again_under_its_name() {
     }
 }
 
-/// At stake: a write is said not to have happened, and has.
+/// A write that may have committed must not be reported as failed.
 #[tokio::test]
 async fn only_a_success_settles_what_may_have_been_done() {
     let refusal = Reply::Fail(Failure::new(FailureKind::Sql, "no such table: t"));
@@ -632,7 +630,7 @@ async fn only_a_success_settles_what_may_have_been_done() {
     }
 }
 
-/// At stake: a request that no node survives goes from one to the next until none is left.
+/// A request that crashes its node must not be retried until all nodes are down.
 #[tokio::test]
 async fn request_that_ends_two_leaders_is_not_passed_on_to_a_third() {
     static TAKEN: AtomicUsize = AtomicUsize::new(0);
@@ -649,7 +647,7 @@ async fn request_that_ends_two_leaders_is_not_passed_on_to_a_third() {
     assert_eq!(TAKEN.load(Ordering::Relaxed), 2);
 }
 
-/// At stake: where a proxy takes the connections of a leader that is gone, each try there is one more in doubt.
+/// If a proxy accepts connections for a dead leader, each retry there is another attempt with an unknown outcome.
 #[tokio::test]
 async fn node_that_is_gone_behind_a_proxy_is_not_asked_again() {
     static TAKEN: AtomicUsize = AtomicUsize::new(0);
@@ -683,7 +681,7 @@ async fn leader_that_speaks_of_an_outage_is_believed() {
     assert_eq!(leader.node.executed().len(), 1);
 }
 
-/// At stake: two nodes that each take the other for the leader.
+/// Two nodes that each take the other for the leader must not forward in a loop.
 #[tokio::test]
 async fn search_for_a_leader_ends_and_never_goes_in_circles() {
     let one = follower_of(&nobody().await).await;
@@ -698,6 +696,6 @@ async fn search_for_a_leader_ends_and_never_goes_in_circles() {
         one.node.executed().len() < 20,
         "it pauses between its tries"
     );
-    // Each try came to the other once, and went no further.
+    // Each attempt reached the other node once, and was not forwarded again.
     assert!(other.node.executed().len() <= one.node.executed().len());
 }

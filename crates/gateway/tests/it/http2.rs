@@ -1,4 +1,4 @@
-//! HTTP/2 over TLS has the bounds of HTTP/1.1, and stops in the same order.
+//! HTTP/2 over TLS has the same limits and the same graceful shutdown as HTTP/1.1.
 
 use std::sync::Arc;
 use std::time::Duration;

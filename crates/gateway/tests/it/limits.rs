@@ -1,4 +1,4 @@
-//! Bounds: what is over one is refused at once, in D1's words, and nothing of it runs.
+//! A request over a limit is rejected at once with D1's message, and none of it runs.
 
 use std::time::Duration;
 
@@ -250,7 +250,7 @@ async fn bodies_held_at_once_are_bounded_together() {
         message.starts_with(OVERLOADED) && message.contains("body_bytes"),
         "{message}"
     );
-    // Small ones are not counted.
+    // Small bodies do not count towards the limit.
     server.query(SELECT).await.result();
     held.abort();
     let again = async {
@@ -271,7 +271,7 @@ async fn bodies_of_one_database_leave_room_for_that_of_another() {
     let held = tokio::spawn(held.send());
     until(|| server.node.executed().len() == 1).await;
     assert_eq!(server.query(body_of(20_000)).await.status, 429);
-    // Its body is read before it turns out that there is no such database.
+    // A request for another database gets its body read, and only then fails because that database does not exist.
     for path in [
         "/client/v4/accounts/a/d1/database/other/query",
         "/d1/other/query",
@@ -326,7 +326,7 @@ async fn body_that_breaks_off_runs_nothing() {
                 content-length: 100\r\n\r\n{\"sql\":\"select 1\"}";
     stream.write_all(head.as_bytes()).await.unwrap();
     drop(stream);
-    // Another request after it: by the time it is answered the first one is settled.
+    // Send a second request. Once that is answered, the server has finished with the truncated one.
     let wait = Duration::from_millis(20);
     let settled = timeout(wait, until(|| !server.node.executed().is_empty())).await;
     assert!(settled.is_err());

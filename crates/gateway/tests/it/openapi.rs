@@ -1,4 +1,4 @@
-//! The description of the API against the code that answers.
+//! Checks the OpenAPI description against the gateway's routes.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ fn every_route_is_described_and_nothing_else() {
         .flatten()
         .map(|(method, path)| (method.to_string(), path.to_owned()))
         .collect();
-    // A voter's own: the tests of whole clusters ask for them.
+    // Only voters have these routes. The cluster tests cover them.
     let voters = [
         ("GET", CELL_PATH),
         ("POST", JOIN_PATH),

@@ -1,4 +1,4 @@
-//! Pages of other sites: those of an allowed origin are clients, and no others.
+//! CORS: only pages from an allowed origin may use the API.
 
 use reqwest::Method;
 use tidemark_gateway::Origin;
@@ -35,7 +35,7 @@ async fn only_pages_of_allowed_origins_are_answered() {
         let got = sent.header("sec-fetch-site", "cross-site").await;
         assert_eq!(got.status.as_u16(), if is_allowed { 200 } else { 403 });
         assert_eq!(got.header(ALLOWED), is_allowed.then_some(origin));
-        // A page needs the bookmark.
+        // Headers are exposed, so that a page can read the bookmark.
         assert_eq!(
             got.header("access-control-expose-headers"),
             is_allowed.then_some("*")

@@ -1,4 +1,4 @@
-//! Who may ask for what: every route times every kind of token.
+//! Authorization: every route is tested with every kind of token.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,24 +11,24 @@ use tidemark_test_gateway::server::TestRequest;
 
 use crate::Server;
 
-/// What a request has to bring.
+/// The credentials that a route requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Needs {
     /// Needs no right: the node answers every client.
     Nothing,
-    /// Any token that counts.
+    /// Any valid token.
     Token,
-    /// This right on the database that it names.
+    /// This right on the request's database.
     Right(Right),
-    /// To read the database that it names, and to administer another one.
+    /// The rights to read the source database and to administer the new one.
     Copy,
     /// The right to administer all databases.
     Everywhere,
-    /// More than there is: no token opens it.
+    /// None of these tests' tokens is sufficient.
     Never,
-    /// The cluster's secret. A node of one role alone has it, and no token opens it.
+    /// The cluster's secret instead of a token. Only nodes of one role have the route.
     Secret,
-    /// The token of an app's user. This node has no apps, and the tests of whole clusters have.
+    /// The token of an app's user. This node has no apps, so the cluster tests cover these routes.
     User,
 }
 
@@ -49,7 +49,7 @@ const RESTORE_IF: &str =
 const FROM_TEMPLATE: &str = r#"{"name":"shop-2","template":"shop"}"#;
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
-/// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
+/// Every operation of the OpenAPI description, with a valid body. A path that begins with a dot is relative to [`DATABASES`].
 const TABLE: [(&str, &str, &str, Needs); 89] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
@@ -197,7 +197,7 @@ const TABLE: [(&str, &str, &str, Needs); 89] = [
     ("GET", "/tidemark/v1/replicas", "", Everywhere),
     ("DELETE", "/tidemark/v1/replicas/{node}", "", Everywhere),
     ("GET", "/tidemark/v1/load?seconds=1", "", Everywhere),
-    // What is in the link is the token.
+    // The secret in the link replaces the token.
     ("PUT", "/tidemark/v1/uploads/{secret}", "", Nothing),
     ("GET", "/tidemark/v1/downloads/{secret}", "", Nothing),
     ("GET", "/tidemark/v1/openapi.json", "", Nothing),
@@ -236,11 +236,11 @@ fn every_operation_has_a_row() {
     assert_eq!(described, BTreeSet::from(rows));
 }
 
-/// Somebody who asks.
+/// A kind of caller: its token, and the rights that it should have.
 struct Kind {
     name: &'static str,
     token: Option<String>,
-    /// On the database that is asked for. None: whatever the token is, it does not count.
+    /// Rights on the requested database. `None` if the token is missing or invalid.
     rights: Option<Rights>,
 }
 
@@ -325,7 +325,7 @@ async fn each_token_opens_what_it_says_and_nothing_else() {
     let key = SigningKey::generate();
     let mut wrong = Vec::new();
     for (row, (method, of, _, needs)) in TABLE.iter().enumerate() {
-        // What is deleted is gone: a new one for each.
+        // Each route gets a new server, because some routes delete the database.
         let server = server(&key).await;
         for kind in kinds(&key) {
             let expected = match (needs, kind.rights) {
@@ -340,7 +340,7 @@ async fn each_token_opens_what_it_says_and_nothing_else() {
             };
             let got = ask(&server, kind.token.as_deref(), row, "shop").await;
             let status = got.status.as_u16();
-            // Without the right it may be anything else: it is the handler's affair.
+            // 0 means authorized: the handler may then return any other status.
             let is_so = match expected {
                 0 => !matches!(status, 401 | 403 | 500),
                 expected => status == expected,

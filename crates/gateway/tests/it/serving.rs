@@ -51,7 +51,7 @@ async fn stop_closes_idle_connections_and_waits_for_busy_ones() {
     in_time(server.ended).await.unwrap();
 }
 
-/// The head of one answer, to a request for this path.
+/// Requests `path`, and returns the response's status line and headers.
 async fn head(stream: &mut TcpStream, path: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -66,7 +66,7 @@ async fn head(stream: &mut TcpStream, path: &str) -> String {
     String::from_utf8(seen).unwrap()
 }
 
-/// At stake: clients go by themselves before connections are closed on them.
+/// During shutdown, clients get time to switch nodes before their connections are closed.
 #[tokio::test]
 async fn stop_sends_everybody_elsewhere_before_it_closes() {
     let server = start(ServeConfig {
@@ -85,7 +85,7 @@ async fn stop_sends_everybody_elsewhere_before_it_closes() {
     let mut rest = Vec::new();
     let closed = in_time(kept.read_to_end(&mut rest)).await;
     closed.unwrap();
-    // Whoever has not heard yet is still served.
+    // New connections still get a response during the grace period.
     let mut late = server.connect().await;
     let refused = head(&mut late, "/ready").await;
     assert!(refused.starts_with("HTTP/1.1 503"), "{refused}");

@@ -38,7 +38,7 @@ fn query_as(server: &Server, algorithm: &str, claims: &str) -> TestRequest {
     ask.header("authorization", &format!("Bearer {signed}.{signature}"))
 }
 
-/// Checks that a token is accepted, or refused with these words.
+/// Checks that a token is accepted, or refused with the message `refusal`.
 async fn check(server: &Server, claims: &str, refusal: Option<&str>) {
     let got = query(server, claims).await;
     let status = if refusal.is_some() { 401 } else { 200 };

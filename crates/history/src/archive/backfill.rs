@@ -1,16 +1,16 @@
 //! A voter fetches the history that it lacks from the other members, in the background.
 //!
-//! It lacks some after it was sent whole databases, and after any other gap. It then asks one member after the other:
+//! History is missing after the voter received whole databases instead of log entries, and after any other gap. For each member in turn:
 //!
-//! 1. It compares the member's files of each database with the ranges that its own history lacks.
-//! 2. It downloads the files that overlap such a range, and cuts out what fits ([`Merge`]).
+//! 1. The voter compares the member's files of each database with the ranges that its own history lacks.
+//! 2. It downloads the files that overlap such a range, and extracts the missing transactions ([`Merge`]).
 //! 3. It restores the new states, and compares their checksums.
 //! 4. It syncs the new files and renames them into its history. A crash before that leaves only a scratch folder.
 //!
 //! It skips the deleted databases whose jurisdiction does not include its region.
 //!
-//! The voter keeps asking a member that does not answer or lacks these routes, until that member answers or leaves. When all
-//! have answered, the file `fetched` records that, and the next start asks no member.
+//! The voter retries a member that does not answer or lacks the history endpoints, until that member answers or leaves. When all have
+//! answered, the file `fetched` records that, and the next start asks no member.
 
 use std::collections::HashSet;
 use std::io;
@@ -39,12 +39,12 @@ use super::shared::Shared;
 use super::{Archive, HistoryError, PAGES, disk_space};
 use crate::Databases;
 
-/// This file holds the time of the last gap that all members were asked about, in milliseconds since 1970.
+/// This file holds the time of the last gap that was backfilled from all members, in milliseconds since 1970.
 const FETCHED: &str = "fetched";
-/// The pause before the members are asked again grows from the first value to the second.
+/// The retry backoff grows from `AGAIN_MIN` to `AGAIN_MAX`.
 const AGAIN_MIN: Duration = Duration::from_millis(200);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
-/// The count of gaps never reaches this value.
+/// A sentinel that the gap counter never reaches.
 const NEVER: usize = usize::MAX;
 
 type Peers = dyn Fn() -> Option<Vec<Peer>> + Send + Sync;
@@ -52,9 +52,9 @@ type Peers = dyn Fn() -> Option<Vec<Peer>> + Send + Sync;
 /// The progress of the backfill.
 #[derive(Debug)]
 pub(super) struct BackfillState {
-    /// The number of gaps since the start for which each member was asked once, whether or not it answered.
+    /// The value of the gap counter when each member was last tried, whether or not it responded.
     tried: AtomicUsize,
-    /// The number of gaps since the start for which all members have answered. It counts once the voter has caught up.
+    /// The value of the gap counter when all members had last responded. It is set only after the voter has caught up.
     done: AtomicUsize,
     shared: Arc<Shared>,
 }
@@ -109,7 +109,7 @@ enum FetchError {
     History(#[from] HistoryError),
     #[error("its jurisdiction is not known yet: {0}")]
     Jurisdiction(Failure),
-    /// The member's files are damaged or of another line. Another try would find the same.
+    /// The member's files are corrupt, or have diverged from the local history. A retry would not help.
     #[error(transparent)]
     Unsound(ArchiveError),
     #[error("the history here changed meanwhile")]
@@ -133,19 +133,19 @@ impl From<ArchiveError> for FetchError {
 }
 
 impl Archive {
-    /// Whether this voter has a gap about which it has not yet asked each member.
+    /// Whether this voter has a gap that it has not yet tried to fill from each member.
     pub fn is_fetching(&self) -> bool {
         let gaps = self.shared.gaps.load(Ordering::Acquire);
         self.backfill.tried.load(Ordering::Acquire) != gaps
             && !self.shared.paused.load(Ordering::Acquire)
     }
 
-    /// Whether another member may have states of the retention's time that this voter lacks.
+    /// Whether another member may have states within the retention period that this voter lacks.
     pub fn may_lack_states(&self) -> bool {
         self.backfill.may_lack_states()
     }
 
-    /// Fetches what this voter lacks, at its start and after each gap, until `stop`.
+    /// Fetches missing history at startup and after each gap, until `stop`.
     ///
     /// `peers` returns the other members of the cell, or `None` while this voter is not a member yet.
     #[inline(never)]
@@ -167,7 +167,7 @@ impl Archive {
         let mut since_ms = self.shared.coverage.lock().since_ms;
         loop {
             if done == gaps() {
-                // A new voter has no gap yet while it replays the log, or while it is sent whole databases.
+                // Catch up first: while a new voter replays the log or receives whole databases, its gaps are not counted yet.
                 databases.caught_up().await;
             }
             if done == gaps() {
@@ -181,7 +181,7 @@ impl Archive {
             since_ms = self.shared.coverage.lock().since_ms;
             let mut answered = HashSet::new();
             let mut backoff = Backoff::new(AGAIN_MIN, AGAIN_MAX);
-            // Gaps may follow each other quickly, so the task rests for as long as it has worked.
+            // Gaps may follow each other quickly, so the task sleeps for as long as it has worked.
             while seen == gaps() {
                 let (begun, again) = (Instant::now(), backoff.pause());
                 if self
@@ -207,12 +207,12 @@ impl Archive {
             Ok(_) | Err(_) => path.replace(text.as_bytes()),
         });
         if let Ok(Err(error)) = noted.await {
-            // The next start asks the members again.
+            // Harmless: the backfill runs again at the next start.
             tracing::warn!(%error, "cannot note that the history was fetched");
         }
     }
 
-    /// Fetches from the members that have not `answered` yet. Returns whether all have now.
+    /// Fetches from the members that are not in `answered`. Returns whether every member has now answered.
     async fn ask_members(
         &self,
         databases: &dyn Databases,
@@ -248,10 +248,10 @@ impl Archive {
         have_all
     }
 
-    /// Fetches all that one member has. Returns false if the member is itself fetching, and may have more later.
+    /// Fetches the missing history from one member. Returns false if the member is itself fetching, and may have more later.
     async fn fetch_from(&self, databases: &dyn Databases, peer: &Peer) -> Result<bool, FetchError> {
         let mut histories = peer.histories().await?;
-        // The catalogue first: it says what the deleted databases were.
+        // Fetch the catalogue first: its history describes the deleted databases.
         histories
             .databases
             .sort_by_key(|database| *database != LocalId::CATALOGUE);
@@ -259,7 +259,7 @@ impl Archive {
         for database in histories.databases {
             let mut fetched = self.fetch_one(databases, peer, database, 0).await;
             if matches!(fetched, Err(FetchError::Changed)) {
-                // The first write since the gap has arrived. The missing ranges do not change after that.
+                // Retry once: the first write since the gap has arrived, and the missing ranges do not change after that write.
                 fetched = self.fetch_one(databases, peer, database, 0).await;
             }
             match fetched {
@@ -270,14 +270,14 @@ impl Archive {
                 Err(error @ FetchError::Peer(_)) if peer.histories().await.is_err() => {
                     return Err(error);
                 }
-                // The other databases need not wait for this one.
+                // Continue with the other databases, and return the error at the end.
                 Err(error) => outcome = Err(error),
             }
         }
         outcome
     }
 
-    /// `depth` counts the links that led to this database.
+    /// Fetches the missing history of one database from `peer`. `depth` counts the branch links followed to reach it.
     async fn fetch_one(
         &self,
         databases: &dyn Databases,
@@ -291,7 +291,7 @@ impl Archive {
         let own = self.read(database, move |own| {
             let directory = own.directory();
             if has_failed_test(directory).map_err(|error| failed("read", directory, error))? {
-                // Its files stay as they are, for the operator.
+                // Leave a history that failed its restore test unchanged, for the operator to inspect.
                 return Ok((own.clone(), Vec::new()));
             }
             let is_open = !is_recording && !is_beginning(directory)?;
@@ -303,7 +303,7 @@ impl Archive {
             Ok((own.clone(), own.missing_ranges(horizon_ms, later)))
         });
         let (own, missing_ranges) = own.await?;
-        // A deletion ends an unfinished image, and no later one can follow.
+        // A deleted database may lack its image: the deletion aborts an unfinished image, and no later one is written.
         let newest = own.stretches().pop().filter(|_| !databases.has(database));
         let lacks_image = newest.is_some_and(|newest| newest.restorable.is_none());
         if missing_ranges.is_empty() && !lacks_image {
@@ -329,7 +329,7 @@ impl Archive {
         let ended = end(&own);
         let scratch = TempDir::at(self.scratch(database));
         if listing.linked && depth < Link::ANCESTORS_MAX {
-            // The link will be read from the parent's history here, beside which the scratch folder lies.
+            // Fetch the parent first: the link resolves against the parent's local history, a sibling of the scratch folder.
             let link =
                 Link::decode(&peer.piece(database, Link::FILE, 0).await?).map_err(PeerError)?;
             Box::pin(self.fetch_one(databases, peer, link.origin.database, depth + 1)).await?;
@@ -342,7 +342,7 @@ impl Archive {
             .await?;
         let history = Arc::new(merge.history().clone());
         if let Some(newest) = end(&history).filter(|newest| Some(*newest) != ended) {
-            // The next transaction would build on it.
+            // The new last state must be restorable, because the next transaction would build on it.
             history.check_newest(newest)?;
         }
         for target in merge.targets() {
@@ -373,7 +373,7 @@ impl Archive {
             for missing in missing_ranges {
                 merge.add_segments(&source, missing)?;
             }
-            // So far its only image is the link, if it has one.
+            // No image is downloaded yet, so this only adds the source's link, if it has one.
             merge.add_images(&source)?;
             Ok::<_, ArchiveError>(merge)
         });
@@ -430,7 +430,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Puts fetched files in place. `ended` and `removals` are the values from when the missing ranges were found.
+    /// Installs fetched files. `ended` and `removals` were read with the missing ranges, and detect concurrent changes.
     async fn install(
         &self,
         database: LocalId,
@@ -438,7 +438,7 @@ impl Archive {
         (ended, removals): (Option<Position>, usize),
         deleted_ms: Option<u64>,
     ) -> Result<(), FetchError> {
-        // Take the locks in this order, because the state machine waits for the second.
+        // Lock `reading` before `beginning`, because the state machine waits for `beginning`.
         let reading = Arc::clone(&self.reading).read_owned().await;
         let is_longer = end(merge.history()) != ended;
         let _alone = match is_longer {

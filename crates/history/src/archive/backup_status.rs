@@ -1,4 +1,4 @@
-//! What the archive knows about its backup: its name, its stores, how current it is, and whether it could be restored.
+//! The status of the archive's backup: its name, its stores, how current it is, and whether it could be restored.
 //!
 //! [`crate::backup`] reports these facts. The archive owns them, because its metrics exist without a backup too.
 
@@ -35,22 +35,22 @@ pub(super) struct BackupStatus {
     status: UploadStatus,
 }
 
-/// What the uploader reports.
+/// The status that the uploader reports.
 #[derive(Debug, Default)]
 pub(crate) struct UploadStatus {
-    /// It is 1 while nothing is uploaded, because the last try failed.
+    /// 1 while uploads are stopped because the last attempt failed.
     pub(crate) stopped: Gauge,
     /// Counts the old objects that the store did not remove in the last pass.
     pub(crate) unremoved: Gauge,
-    /// It is 1 if the store did not remove objects with erased data in the last pass.
+    /// 1 if the store failed to remove objects with erased data in the last pass.
     pub(crate) keeps_erased: Gauge,
     pub(crate) batches: watch::Sender<NeededBatches>,
 }
 
-/// The batches that were written since the last complete pass began. That pass uploaded again what the earlier ones hold.
+/// The batches written since the last complete upload pass began. That pass re-uploaded the content of all earlier batches.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NeededBatches {
-    /// The name of the first of them. The others sort after it.
+    /// The name of the first needed batch. The names of the others sort after it.
     pub(crate) first: String,
     pub(crate) bytes: u64,
 }
@@ -95,7 +95,7 @@ impl BackupStatus {
 }
 
 impl BackupTestMetrics {
-    /// Counts the backup as tested when the node starts, so that an alert measures the time without a test from then on.
+    /// Sets the time of the last test to the node's start, so that the alert for overdue tests counts from the start.
     pub(crate) fn begin(&self, now_ms: u64) {
         self.newest.set(seconds(now_ms));
     }
@@ -137,7 +137,7 @@ impl Archive {
     pub(crate) fn has_used_stores(&self, stores: &str) -> io::Result<bool> {
         match self.root.join(STORES_FILE).read() {
             Ok(noted) => Ok(noted == stores.as_bytes()),
-            // Version 0.1.0 did not note them.
+            // Version 0.1.0 did not record the stores, so check whether a backup name exists.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.root.join(NAME_FILE).try_exists()
             }
@@ -145,12 +145,12 @@ impl Archive {
         }
     }
 
-    /// Notes that this node starts with these stores.
+    /// Records that this node starts with these stores.
     pub(crate) fn note_stores(&self, stores: &str) -> io::Result<()> {
         self.root.join(STORES_FILE).replace(stores.as_bytes())
     }
 
-    /// Takes over how current the backup was before this start. The first backup counts from now.
+    /// Loads the time up to which the backup was complete before this start. A new backup starts at `now_ms`.
     pub(crate) async fn resume_uploading(&self, now_ms: u64) -> Result<(), HistoryError> {
         let path = self.root.join(UNTIL_FILE);
         let noted = self.on_thread(move || path.read_to_string().ok()?.trim().parse().ok());
@@ -161,19 +161,19 @@ impl Archive {
         Ok(())
     }
 
-    /// Notes the time up to which everything is uploaded. Once a minute it goes to the disk, so that a restart does not make a
-    /// stalled backup look current.
+    /// Records the time up to which everything is uploaded. It is persisted once a minute, so that a restart does not make a stalled
+    /// backup look current.
     pub(crate) async fn note_uploaded(&self, now_ms: u64) -> Result<(), HistoryError> {
         let (until, path) = (seconds(now_ms), self.root.join(UNTIL_FILE));
         if self.backup.until.set(until) / 60 != until / 60 {
-            // After a failure, the next start takes the backup for older than it is.
+            // Ignore a write error: the backup only looks older than it is after the next start.
             let write = move || path.replace(format!("{until}\n").as_bytes());
             let _ = self.on_thread(write).await?;
         }
         Ok(())
     }
 
-    /// Notes that a round has uploaded all that can be uploaded.
+    /// Records that an upload round has uploaded all that it can.
     pub(crate) fn note_round(&self) {
         self.backup.rounds.send_modify(|rounds| *rounds += 1);
     }
@@ -192,7 +192,7 @@ impl Archive {
         let mut rounds = self.backup.rounds.subscribe();
         // A round that began earlier may still be running, so wait for two.
         let enough = *rounds.borrow() + 2;
-        // The sender lives in self.
+        // This cannot fail, because `self` owns the sender.
         let _ = rounds.wait_for(|rounds| *rounds >= enough).await;
     }
 

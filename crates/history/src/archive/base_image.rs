@@ -19,8 +19,8 @@ use tokio::time::timeout;
 use super::files::{failed, remove_if_present};
 use super::{Archive, HistoryError, PAGES, disk_space};
 
-/// Up to this size, a database's first transaction waits a few milliseconds for the image. After an upgrade, thousands of
-/// histories may begin at once, and would otherwise keep as many files open.
+/// Up to this database size, the first recorded transaction waits a few milliseconds for the image. After an upgrade, thousands of
+/// histories may begin at once, and each would otherwise keep a file open.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 /// The longest wait for the database to apply what was committed before.
 const BEHIND_WAIT: Duration = Duration::from_millis(100);
@@ -31,7 +31,7 @@ const MARKER: &str = "imageless";
 pub(super) enum Continuity {
     /// The transaction follows the end of the history, or is in it already.
     Continues(Appender),
-    /// The history ends elsewhere, at this time, or lacks its image. It can begin again at `base`.
+    /// The history ends at another state, at `clock_ms`, or lacks its image. It can restart at `base`.
     Broken { base: Position, clock_ms: u64 },
 }
 
@@ -39,9 +39,8 @@ impl Archive {
     /// Begins or continues the history of a database, for a transaction from `base` to `next`. If the two are equal, there
     /// is no transaction.
     ///
-    /// `base` was the newest state at `newest_ms` or before. The present time will not do: a new voter replays the log much
-    /// later.
-    // Boxed: it is rare and large, and `record` is awaited for every transaction.
+    /// `base` was the newest state at `newest_ms` or before. The current time cannot be used: a new voter replays the log much later.
+    // The future is boxed because it is large and rarely needed, and `record` is awaited for every transaction.
     #[inline(never)]
     pub(super) fn begin(
         &self,
@@ -91,14 +90,14 @@ impl Archive {
             None if !is_small => return Err(HistoryError::Busy),
             permit => permit.filter(|_| !is_small),
         };
-        // A busy database is always a little behind. The wait is short, because its writer may be slow and the state machine
-        // waits here.
+        // Wait for the database to apply earlier commits; a busy one always lags a little. The timeout is short, because its writer
+        // may be slow and this blocks the state machine.
         let _ = timeout(BEHIND_WAIT, open.caught_up()).await;
         let source = Arc::clone(open.database());
         let (directory, root) = (self.directory(database), self.root.clone());
         let shared = Arc::clone(&self.shared);
         let begun = self.on_thread(move || {
-            // The compressed image is smaller than this.
+            // The size of the database file is an upper bound for the compressed image.
             disk_space::check(&root, source.file_size()).map_err(HistoryError::Large)?;
             let pinned = source.snapshot()?;
             if !pinned.position().reached(&base) {
@@ -110,7 +109,7 @@ impl Archive {
                 .lock()
                 .contains(&(database, pinned.position()))
             {
-                // Two threads would write the same file.
+                // Another thread is already writing this image file.
                 return Err(HistoryError::Busy);
             }
             let marker = mark(&directory, base)?;
@@ -119,7 +118,7 @@ impl Archive {
         });
         let (pinned, marker, end) = begun.await??;
         tracing::info!(%database, position = %pinned.position(), "history begins with an image");
-        // This comes before the image is written, because a failed image undoes it.
+        // Start recording before the image is written, so that a failed image can stop the recording again.
         self.continue_at(database, end);
         let write = self.image_job(open, pinned, marker, permit);
         if is_small {
@@ -140,14 +139,14 @@ impl Archive {
         let _alone = self.beginning.lock().await;
         let directory = self.directory(database);
         self.on_thread(move || mark(&directory, at)).await??;
-        // A writer that panicked has logged that.
+        // Ignore the error: it means that the writer panicked, which is already logged.
         let _ = self.ask(move |writer| writer.interrupt(database)).await;
         Ok(())
     }
 
     pub(super) fn continue_at(&self, database: LocalId, end: Appender) {
-        // The writer must know first, because `record` sends it transactions as soon as the database is in the set. A writer
-        // that panicked has logged that.
+        // Notify the writer first, because `record` sends it transactions as soon as the database is in `recording`. An error means
+        // that the writer panicked, which is already logged.
         let _ = self
             .writer
             .post(move |writer| writer.continue_at(database, end));
@@ -170,7 +169,7 @@ impl Archive {
         let state = (database, of.position());
         shared.images_in_progress.lock().push(state);
         move || {
-            // A transaction waits for the image of a small database, which has no permit.
+            // Throttle only large images, which have a permit. A transaction is waiting for a small one.
             let mut background = permit.as_ref().map(|_| Background::begin(&budget));
             let header = ImageHeader {
                 database,
@@ -179,7 +178,7 @@ impl Archive {
             };
             let page = |page, into: &mut _| {
                 if open.is_leaving() {
-                    // The voter waits for this job before it deletes or replaces the files.
+                    // Abort, because the voter waits for this job before it deletes or replaces the database's files.
                     return Err(HistoryError::Busy);
                 }
                 if let Some(background) = &mut background {
@@ -206,8 +205,8 @@ impl Archive {
     }
 }
 
-/// Compares a transaction with the end of a history. All that led to `base` was synced before the log was purged, or was
-/// written by this process.
+/// Checks whether the transaction from `base` to `next` continues a history. The blocks up to `base` are trusted: they were synced
+/// before the log was purged, or were written by this process.
 pub(super) fn continuity(
     directory: &DiskPath,
     base: Position,
@@ -229,8 +228,8 @@ pub(super) fn continuity(
     })
 }
 
-/// Leaves a durable marker for the history that begins at `base`. Removes the markers of earlier tries, whose histories have
-/// ended.
+/// Durably marks the history that begins at `base` as lacking its image. Removes the markers of earlier attempts, whose histories
+/// have ended.
 fn mark(directory: &DiskPath, base: Position) -> Result<DiskPath, ArchiveError> {
     directory
         .create_dir_all()
@@ -270,7 +269,7 @@ mod tests {
     use super::*;
     use crate::test_voter::{INSERT, TABLE, Voter};
 
-    /// At stake: the end of each image would start another one, for as long as the database is written to.
+    /// Otherwise each finished image would start another one, for as long as the database is written to.
     #[tokio::test(flavor = "multi_thread")]
     async fn an_image_that_ends_leaves_a_later_beginning_alone() {
         let home = TempDir::new().unwrap();

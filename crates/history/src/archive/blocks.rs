@@ -1,7 +1,7 @@
 //! Finds the transactions that follow a state, and passes them from one voter to another.
 //!
-//! Blocks travel as they are stored, with their CRCs. A *piece* has whole blocks, or a part of one large block. If two voters
-//! send parts of different blocks, the CRC fails, and the caller tries again.
+//! Blocks are sent as they are stored, with their CRCs. A *piece* has whole blocks, or a part of one large block. If two voters send
+//! parts of different blocks, the CRC fails, and the caller tries again.
 
 use std::io::Write;
 
@@ -15,7 +15,7 @@ use super::routes::PIECE_BYTES_MAX;
 use super::{Archive, HistoryError, disk_space};
 
 impl Archive {
-    /// Returns some of the transactions that follow a state. They include the newest that were recorded before the call.
+    /// Returns a reader for some of the transactions that follow `after`. It sees all that were recorded before the call.
     pub async fn blocks(
         &self,
         database: LocalId,
@@ -28,7 +28,7 @@ impl Archive {
         found.await
     }
 
-    /// Returns a piece for another voter's [`Archive::download_blocks`].
+    /// Returns a chunk of stored blocks for another voter's [`Archive::download_blocks`].
     pub async fn piece_of_blocks(
         &self,
         database: LocalId,

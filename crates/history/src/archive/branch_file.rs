@@ -12,10 +12,10 @@ use super::files::failed;
 use super::{Archive, HistoryError, PAGES, disk_space};
 
 impl Archive {
-    /// Writes the first state of a branch into `folder`, verified and synced. `parent` is the origin's database, if it is
-    /// still there. `step` reports progress, and can end the copy of its file. After a failure the file is removed.
+    /// Writes the first state of a branch into `folder`, verified and synced. `parent` is the origin's database, if it is still
+    /// there. `step` reports progress, and can abort the copy of the parent's file. After a failure the file is removed.
     ///
-    /// The thread that writes holds `guard`, even if the caller gives up. The caller gets it back on success.
+    /// The thread that writes holds `guard`, even if the caller is cancelled. The caller gets it back on success.
     pub async fn prepare_branch<G: Send + 'static>(
         &self,
         Link {
@@ -38,7 +38,7 @@ impl Archive {
         let finish = move |written: io::Result<()>, hashes: &[u64]| {
             let path = Prepared::path_in(&folder);
             let written = written.map_err(|error| failed("write", &path, error));
-            // It removes the file if it is dropped.
+            // Create `prepared` before checking `written`: dropping it removes the file.
             let prepared =
                 Prepared::received(&folder, path, database, origin.first(), hashes.to_vec())?;
             written?;

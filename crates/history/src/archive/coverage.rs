@@ -16,24 +16,23 @@ const MAGIC: &[u8; 8] = b"TMRCH\0\0\x01";
 /// The part of the log that the history has without a gap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Coverage {
-    /// It begins at this time, in milliseconds since 1970.
+    /// The time at which the coverage begins, in milliseconds since 1970.
     pub(super) since_ms: u64,
-    /// It ends with this log entry.
+    /// The index of the last covered log entry.
     pub(super) index: Option<u64>,
     /// The history has the newest state of every database. A database without a history is empty.
     pub(super) is_whole: bool,
 }
 
-/// Whether the history in this folder has every database, so that one which it lacks is empty. Without a readable file
-/// `reach`, the answer is no.
+/// Whether the archive in this folder covers every database, so that a database without a history is empty. Returns false if the file
+/// `reach` is missing or corrupt.
 pub fn history_is_whole(directory: &DiskPath) -> io::Result<bool> {
     let found = if_there(directory.join(FILE).read())?.and_then(|bytes| Coverage::decode(&bytes));
     Ok(found.is_some_and(|coverage| coverage.is_whole))
 }
 
 impl Coverage {
-    /// Reads the file, if it covers all entries up to `index`, after which the log begins. Otherwise the coverage begins
-    /// now.
+    /// Loads the stored coverage if it reaches `index`, the entry after which the log begins. Otherwise starts a new coverage at `now_ms`.
     pub(super) fn open(directory: &DiskPath, index: Option<u64>, now_ms: u64) -> io::Result<Self> {
         let found = if_there(directory.join(FILE).read())?.and_then(|bytes| Self::decode(&bytes));
         if let Some(found) = found.filter(|found| found.index >= index) {
@@ -94,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    /// At stake: a history that was off while the log was cut must not pass for one that has everything.
+    /// A history that was disabled while the log was purged must not count as complete.
     #[test]
     fn coverage_is_kept_unless_the_log_was_cut_behind_it() {
         let directory = TempDir::new().unwrap();

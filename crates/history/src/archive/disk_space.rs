@@ -8,9 +8,9 @@ use tidemark_host::Space;
 
 use super::files::failed;
 
-/// Errors name this action.
+/// The action that error messages name.
 const DOING: &str = "write the history in";
-/// This many bytes stay free, or this fraction of a small disk.
+/// The history leaves `FREE_BYTES_MIN` free, or one `FREE_PART_MIN`th of the disk if that is less.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 const FREE_PART_MIN: u64 = 20;
 

@@ -1,7 +1,7 @@
 //! Keeps the file `ends`, which has the last position of each history ([`Ends`]).
 //!
-//! Changes are appended. The file is written anew when they take more space than the list itself, so its cost does not depend
-//! on the number of idle databases. It may lag behind the histories, and never names a position that they did not have.
+//! Changes are appended. The file is rewritten when they take more space than the list itself, so its cost does not depend on the
+//! number of idle databases. It may lag behind the histories, and never names a position that they did not have.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -12,24 +12,24 @@ use tidemark_protocol::LocalId;
 
 use super::files::folders;
 
-/// This many changes are appended in any case before the file is written anew.
+/// At least this many changes may be appended before the file is rewritten.
 const APPENDED_MIN: usize = 4096;
 
-/// The file, and its content.
+/// The file `ends`, and its content in memory.
 #[derive(Debug)]
 pub(super) struct EndsFile {
     path: DiskPath,
     ends: Ends,
-    /// Counts the changes after the first record. It is `None` if the next update must write the file anew.
+    /// The number of changes appended after the first record. `None` if the next update must rewrite the file.
     appended: Option<usize>,
     is_synced: bool,
 }
 
 impl EndsFile {
-    /// Reads the file in `root`. Also returns the histories that it may not know. The first update must have their ends.
+    /// Reads the file in `root`. Also returns the databases that it may lack, whose last positions the first update must supply.
     pub(super) fn open(root: &DiskPath) -> io::Result<(Self, BTreeSet<LocalId>)> {
         let (path, mut ends) = (root.join(Ends::FILE), Ends::default());
-        // What cannot be read is found again in the histories.
+        // If the file is unreadable, its content is rebuilt from the histories.
         let is_sound = path.read().is_ok_and(|bytes| ends.read(&bytes).is_ok());
         let mut unknown = folders(root)?;
         unknown.retain(|database| !is_sound || !ends.positions.contains_key(database));
@@ -37,7 +37,7 @@ impl EndsFile {
         let file = Self {
             path,
             ends,
-            // The first change after a start writes the file anew, so restarts do not let it grow without bound.
+            // The first change after a start rewrites the file, so restarts do not let it grow without bound.
             appended: None,
             is_synced: true,
         };
@@ -62,7 +62,7 @@ impl EndsFile {
         &self.ends
     }
 
-    /// Records changes. After an error the next update makes up for them.
+    /// Records changes. If the write fails, the next update writes them too.
     pub(super) fn update(&mut self, changes: Ends) -> io::Result<()> {
         let (record, count) = (changes.encode(), changes.positions.len());
         self.ends.apply(changes);

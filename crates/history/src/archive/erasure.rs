@@ -1,6 +1,6 @@
-//! Removes the histories of erased databases at once, and tells the uploader of them.
+//! Removes the histories of erased databases at once, and notifies the uploader.
 //!
-//! A branch that stays gets an image of its own first, because its history may begin with a link to an erased one.
+//! A surviving branch gets an image of its own first, because its history may begin with a link to an erased one.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,22 +13,22 @@ use super::files::failed;
 use super::{Archive, HistoryError};
 use crate::Databases;
 
-/// This file has the number of the newest erasure of which the backup has nothing left.
+/// This file holds the number of the newest erasure that is complete in the backup.
 const BACKUP_FILE: &str = "copy-erased";
 
 /// The erased databases whose local histories are gone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Erased {
-    /// The number of the newest erasure among them.
+    /// The number of the newest erasure in `databases`.
     pub(crate) number: u64,
     pub(crate) databases: Arc<HashSet<LocalId>>,
-    /// Grows whenever the uploader has work to do.
+    /// Incremented whenever the uploader has erasure work to do.
     pub(crate) version: u64,
 }
 
 impl Archive {
-    /// Removes the histories of `erased`, which are all erased databases up to the erasure of this number. The log must no longer
-    /// have their transactions. After a failure, call it again.
+    /// Removes the histories of `erased`, which are all erased databases up to erasure `number`. The log must no longer have their
+    /// transactions. After a failure, call it again.
     pub fn erase<'a>(
         &'a self,
         databases: &'a dyn Databases,
@@ -45,7 +45,7 @@ impl Archive {
             if !found.is_empty() {
                 self.pin_links().await?;
             }
-            // A link may lead through several erased histories, so none goes before all links are replaced.
+            // A link may lead through several erased histories, so replace all links by images before removing any history.
             for database in &found {
                 if databases.has(*database) || !self.pins.awaited(*database, databases).is_empty() {
                     return Err(HistoryError::Busy);
@@ -74,7 +74,7 @@ impl Archive {
         let alone = Arc::clone(&self.reading).write_owned().await;
         self.note_removal();
         let removed = self.on_thread(move || {
-            // It is declared first, so it is removed after the lock is released, or else at the next start.
+            // `scratch` is declared before the lock guard, so its folder is deleted after the unlock, or else at the next start.
             let scratch = TempDir::at(scratch);
             let _alone = alone;
             let renamed = directory.rename_durably(scratch.path());
@@ -106,14 +106,14 @@ impl Archive {
         self.erased.lock().clone()
     }
 
-    /// Returns the number of the newest erasure of which the backup has nothing left, or 0.
+    /// Returns the number of the newest erasure that is complete in the backup, or 0.
     pub async fn backup_erasure(&self) -> Result<u64, HistoryError> {
         let path = self.root.join(BACKUP_FILE);
         let noted = self.on_thread(move || path.read_to_string().ok()?.trim().parse().ok());
         Ok(noted.await?.unwrap_or(0))
     }
 
-    /// Has the uploader repeat its part of all erasures, because the store has objects that it had not seen.
+    /// Makes the uploader redo all erasures in the backup, because the store has objects that the uploader missed.
     pub async fn erase_backup_again(&self) -> Result<(), HistoryError> {
         self.note_backup_erasure(0).await?;
         self.erased.lock().version += 1;
@@ -134,7 +134,7 @@ impl Archive {
         self.root.join(super::backup_status::NAME_FILE).exists()
     }
 
-    /// Returns what keeps the uploader from removing objects, if anything is known to.
+    /// Returns the reason why the uploader cannot remove objects, if one is known.
     pub fn backup_obstacle(&self) -> BoxFuture<'_, Result<Option<&'static str>, HistoryError>> {
         Box::pin(async move {
             let status = self.upload_status();

@@ -18,10 +18,10 @@ pub enum HistoryError {
     /// A rebuilt state could not be put in place.
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
-    /// An image cannot be begun now.
+    /// Writing an image cannot start now.
     #[error("too many images are being written, or the database's files are behind")]
     Busy,
-    /// This database is too large for an image.
+    /// The disk has too little free space for an image of the database.
     #[error("no room for an image")]
     Large(#[source] ArchiveError),
     /// Another cell did not send the state.

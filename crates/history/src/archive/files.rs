@@ -26,8 +26,9 @@ impl Archive {
         Ok(files.map_err(|_| HistoryError::Stopped)??)
     }
 
-    /// Syncs what was recorded, and returns the files that were synced since the last call. The first call returns none, so
-    /// the caller must list all files after it. Also returns the ends of these files' histories, or of `all`.
+    /// Syncs what was recorded, and returns the files that were synced since the last call. The first call returns none, so the
+    /// caller must list all files after it. Also returns the last positions of these files' histories, or of every history if `all`
+    /// is set.
     pub(crate) async fn take_synced_files(
         &self,
         all: bool,
@@ -36,12 +37,12 @@ impl Archive {
         taken.map_err(|_| HistoryError::Stopped)
     }
 
-    /// Tells a running restore test that files or objects may be missing from now on.
+    /// Counts a removal, so that a running restore test can detect that files or objects were removed under it.
     pub(crate) fn note_removal(&self) {
         self.shared.removals.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Counts the sweeps that removed files.
+    /// Returns how many times files were removed, as by retention or an erasure.
     pub(crate) fn removals(&self) -> usize {
         self.shared.removals.load(Ordering::Acquire)
     }

@@ -1,4 +1,4 @@
-//! Gives idle databases a history too. When every node is lost, it is all that is left of them.
+//! Gives idle databases a history too. If every node is lost, they can only be recovered from it.
 //!
 //! A database that is older than the history, or was installed from a peer, gets an image without waiting for a transaction.
 //! The archive writes these images one after the other, some minutes after the start.
@@ -30,7 +30,7 @@ impl Archive {
                 is_whole = false;
             }
         }
-        // A gap that opened meanwhile may concern a database that the loop had passed.
+        // A gap that opened meanwhile may affect a database that the loop had already handled.
         if is_whole && self.shared.gaps.load(Ordering::Acquire) == gaps {
             self.shared.coverage.lock().is_whole = true;
             self.sync(None).await;
@@ -54,14 +54,14 @@ impl Archive {
             };
             match open.database().position() {
                 Some(at) => self.begin(open, at, at, u64::MAX).await,
-                // This copy is damaged. Another voter has the state.
+                // The local copy of the database is damaged. Another voter has the state.
                 None => Ok(()),
             }
         })
     }
 
-    /// Makes the history of a database durable up to its last state. Call it before the files go: that breaks off an image.
-    /// Returns `false` if the history lacks that state all the same, as it may while it is paused.
+    /// Makes the history of a database durable up to its `last` state. Call it before deleting the database's files, which aborts an
+    /// unfinished image. Returns `false` if the history still lacks that state, as it may while recording is paused.
     pub fn keep_last<'a>(
         &'a self,
         databases: &'a dyn Databases,
@@ -83,7 +83,7 @@ impl Archive {
             if !self.is_paused() && self.shared.recording.lock().contains(&database) {
                 return Ok(true);
             }
-            // Unlike other readers, this one does not wait for the sweep of another database.
+            // Bypass `read` and its lock, so as not to wait while retention prunes another database.
             let directory = self.directory(database);
             let end =
                 self.on_thread(move || History::open(&directory).map(|it| it.stretches().pop()));

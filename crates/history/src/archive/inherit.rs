@@ -1,8 +1,8 @@
 //! A recovered cell inherits the history of the cell that was lost.
 //!
-//! [`inherit_history`] fills the folder `archive` of the new data directory. Each history gets all that the sources have of
-//! earlier epochs, and then an image of the restored state. That includes states after the restored one, which a restore to
-//! an earlier time abandons: they can be read and brought back like any other.
+//! [`inherit_history`] fills the folder `archive` of the new data directory. Each history gets all that the sources have of earlier
+//! epochs, and then an image of the restored state. That includes states after the restored one, which a restore to an earlier time
+//! abandons: they can be read and restored like any other.
 //!
 //! Everything is synced before that function returns, and so before the restore is marked as complete. The folder has no
 //! `owner` yet. A node that keeps its history elsewhere moves it there at its first start ([`move_inherited`]).
@@ -38,10 +38,10 @@ pub struct RestoredCell<'a> {
     pub index: u64,
 }
 
-/// Gives a recovered cell the histories in the folders `sources`, which are only read.
+/// Merges the histories in the folders `sources` into a recovered cell. The sources are only read.
 ///
-/// Returns a sentence for each part of the past that is left out because no source has it intact. The restored states do not
-/// depend on these parts.
+/// Returns a message for each part of the history that is left out because no source has it intact. The restored states do not depend
+/// on these parts.
 pub fn inherit_history(
     cell: &RestoredCell<'_>,
     sources: &[DiskPath],
@@ -80,8 +80,8 @@ pub fn inherit_history(
     for database in all {
         let old_position = positions.get(&database).copied();
         if old_position.is_none() && catalogue.get(database).is_some() {
-            // This branch still waits for its first state, in the first epoch. Abandoned states would have the positions of
-            // new ones.
+            // Skip a branch that still waits for its first state. It will begin in the first epoch, so the positions of its abandoned
+            // states would collide with new ones.
             continue;
         }
         let name = database.to_string();
@@ -131,8 +131,8 @@ pub fn inherit_history(
     Ok(left_out)
 }
 
-/// Adds to the history in `directory` what those in `from` have. Sources that have `old_position` go first, so another line
-/// cannot take its place. Returns why some states are missing.
+/// Merges the histories in `from` into the one in `directory`. Sources that have `old_position` go first, so that a diverged history
+/// cannot displace them. Returns the errors for states that are still missing.
 fn merge_histories(
     from: &[DiskPath],
     directory: &DiskPath,
@@ -197,7 +197,7 @@ fn begin_epoch(
     let database = header.database;
     let newest = History::open(directory)?.stretches().pop();
     let clock_ms = newest.map_or(now_ms, |newest| newest.last_ms.max(now_ms));
-    // A log or a replica may have had a later state than any history. Its bookmark stays valid too.
+    // A log or a replica may have had a later state than any history. Write an image of it too, so its bookmark stays valid.
     let is_later = newest.is_none_or(|newest| !newest.last.reached(&old_position));
     let earlier =
         (is_later && old_position.checksum == header.position.checksum).then_some(old_position);
@@ -220,7 +220,7 @@ fn begin_epoch(
 
 /// Keeps the time at which a database was deleted, so that its history expires when it would have in the lost cell.
 fn copy_deletion_mark(from: &[DiskPath], directory: &DiskPath) -> io::Result<()> {
-    // Without a readable note the history stays longer.
+    // Ignore unreadable deletion marks: without one, the history is only kept longer.
     let noted = from.iter().filter_map(|from| noted_deleted(from).ok()?);
     match noted.min() {
         Some(deleted_ms) if directory.is_dir() => note_deleted(directory, deleted_ms),
@@ -232,7 +232,7 @@ fn copy_deletion_mark(from: &[DiskPath], directory: &DiskPath) -> io::Result<()>
 /// in `root` before it is removed, so the next start continues after a crash.
 pub(super) fn move_inherited(data: &DiskPath, root: &DiskPath) -> io::Result<()> {
     let inherited = data.join(FOLDER);
-    // If `root` is that folder, it has an owner by now.
+    // Return if there is nothing to move. If `inherited` is `root` itself, it has an owner file by now.
     if !inherited.join(coverage::FILE).try_exists()? || inherited.join(OWNER).try_exists()? {
         return Ok(());
     }
@@ -248,14 +248,14 @@ pub(super) fn move_inherited(data: &DiskPath, root: &DiskPath) -> io::Result<()>
         copy_deletion_mark(&from, &directory)?;
         from[0].remove_dir_all()?;
     }
-    // The archive finds the ends of the histories that it does not know.
+    // The file `ends` need not move: the archive rebuilds missing entries from the histories.
     remove_if_present(&inherited.join(Ends::FILE))?;
     let coverage = inherited.join(coverage::FILE).read()?;
     root.join(coverage::FILE).replace(&coverage)?;
-    // The removal must be durable: a later start must not put this `reach` over a newer one.
+    // The removal must be durable, or a later start could overwrite a newer coverage file with this one.
     inherited.join(coverage::FILE).remove_file()?;
     inherited.sync()?;
-    // `root` may lie inside it.
+    // Ignore the error: `root` may be inside `inherited`.
     let _ = inherited.remove_dir();
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Begins the history of a branch with a [`Link`] to its parent's, so that its content is not written twice.
 //!
-//! A link pins its origin. When the origin expires, a sweep replaces the link by an image, and only then removes the
-//! parent's files. A deleted branch gets no image: its link stays until its own history expires.
+//! A link pins its origin, the parent's state. When the origin expires, retention replaces the link by an image, and only then
+//! removes the parent's files. A deleted branch gets no image: its link stays until its own history expires.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -55,14 +55,14 @@ impl Archive {
                 self.continue_at(database, end);
             }
             drop(alone);
-            // This covers the parent's files too.
+            // Sync all histories, which includes the parent's files.
             self.ask(Writer::write_and_sync)
                 .await
                 .map_err(|_| HistoryError::Stopped)
         })
     }
 
-    /// Notes a gap unless the history of a branch has begun. Call it when its first state is committed without pages.
+    /// Records a gap unless the history of a branch has begun. Call it when its first state is committed without pages.
     pub async fn expect_begun(&self, branch: LocalId) {
         let directory = self.directory(branch);
         let has_begun = self.on_thread(move || {
@@ -73,15 +73,15 @@ impl Archive {
         }
     }
 
-    /// Pins the origins of all links on disk, and no longer those of removed ones. Returns the databases that have a history.
+    /// Rebuilds the retention pins of links from the links on disk. Returns the databases that have a history.
     pub(super) async fn pin_links(&self) -> Result<Vec<LocalId>, HistoryError> {
-        // A link that is written from now on adds itself.
+        // Clear before listing: a link that is written from now on adds its own pin.
         self.pins.links.lock().clear();
         let databases = self.histories().await?;
         let folders = Vec::from_iter(databases.iter().map(|it| self.directory(*it)));
         let links = self.on_thread(move || {
             let links = folders.iter().filter_map(|it| Link::read(it).transpose());
-            // A damaged link leads nowhere. The restore test reports it.
+            // A corrupt link pins nothing. The restore test reports it.
             let links = links.filter(|link| !matches!(link, Err(ArchiveError::Damaged { .. })));
             links.collect::<Result<Vec<_>, _>>()
         });
@@ -121,7 +121,7 @@ impl Archive {
         let shared = Arc::clone(&self.shared);
         let detached = self.on_thread(move || {
             let _alone = alone;
-            // This sweep may have pruned the branch's own history.
+            // The link is gone if retention has just pruned the branch's own history.
             if Link::read(&directory)?.is_none() {
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! Answers questions about the past of a database without rebuilding a state.
+//! Looks up positions and transactions in a database's history without rebuilding a state.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use super::{Archive, HistoryError, PAGES};
 /// The recorded states on both sides of a state that the history lacks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Gap {
-    /// The newest state before it.
+    /// The newest state before the gap.
     pub before: Option<Position>,
-    /// The oldest state after it.
+    /// The oldest state after the gap.
     pub after: Option<Position>,
 }
 
@@ -49,7 +49,7 @@ impl Archive {
             {
                 return Ok(StateAtTime::Doubtful);
             }
-            // Under a former UUID nothing follows the last recorded state.
+            // An id that is no longer in use has no `present`: its last recorded state is final.
             let state = match present.or_else(|| Some(history.stretches().last()?.last)) {
                 Some(newest) => position_at(history, time_ms, since_ms, newest)?,
                 None => Err(Gap::default()),
@@ -70,7 +70,7 @@ impl Archive {
             if from.is_some() && from == until {
                 return Ok(Vec::new());
             }
-            // The thread stops when this future is dropped.
+            // The blocking thread watches this `Arc`, and stops when this future is dropped.
             let caller = Arc::new(());
             let waits = Arc::downgrade(&caller);
             let listings = &self.environment.budget.history_listings;
@@ -82,7 +82,7 @@ impl Archive {
                     if from.is_some_and(|from| !commit.base.reached(&from)) {
                         return ControlFlow::Break(());
                     }
-                    // The transaction before it may hold a whole database.
+                    // Stop at `from` without reading the previous transaction, which may be as large as the whole database.
                     let is_first = Some(commit.base) == from;
                     if !query.schema_only || !commit.schema.is_empty() {
                         commits.push(commit);
@@ -98,9 +98,9 @@ impl Archive {
         })
     }
 
-    /// Whether a database went through `state`. `None` means that the history cannot tell. The caller sets the deadline.
+    /// Whether a database went through `state`. `None` means that the history does not show it. The caller sets the deadline.
     ///
-    /// With `end`, only the transactions that led to that position count: it is where a restore ended the epoch of `state`.
+    /// With `end`, only the transactions that led to that position count: `end` is where a restore ended the epoch of `state`.
     pub fn went_through(
         &self,
         database: LocalId,
@@ -115,7 +115,7 @@ impl Archive {
             let lookups = &self.environment.budget.history_lookups;
             let permit = lookups.reserve(1).await;
             let found = self.read(database, move |history| {
-                // The thread continues if the caller gives up, so it holds the permit.
+                // The thread holds the permit, because it keeps running if the caller is cancelled.
                 let _permit = permit;
                 history.went_through(state, end)
             });
@@ -128,8 +128,8 @@ impl Archive {
     }
 }
 
-/// Every transaction since `since_ms` was recorded. So a database whose history ends before `present` was at `present` all
-/// that time.
+/// Finds the state at `time_ms`. Every transaction since `since_ms` was recorded, so a database whose history ends before `present`
+/// has been at `present` since `since_ms`.
 fn position_at(
     history: &History,
     time_ms: u64,
@@ -154,7 +154,7 @@ fn position_at(
         }),
         Found::Before if history.database().is_none() && time_ms >= since_ms => Ok(present),
         Found::Before => match first().unwrap_or(present) {
-            // The database was empty from its creation, whenever this voter learned of it.
+            // The history begins empty, so the database was empty since its creation, even if this voter saw it only later.
             first if first.seq == Seq::ZERO => Ok(first),
             first => Err(Gap {
                 before: None,

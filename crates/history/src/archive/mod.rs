@@ -5,8 +5,8 @@
 //!
 //! 1. The state machine passes each transaction in log order ([`Archive::record`]), before it is applied. If the history
 //!    lacks the state before it, [`base_image`] writes an image of that state.
-//! 2. The [`writer`] compresses some seconds of transactions at once into the files of `tidemark_archive`, and notes in
-//!    the [`ends_file`] how far they go.
+//! 2. The [`writer`] compresses some seconds of transactions at once into the files of `tidemark_archive`, and records their last
+//!    positions in the [`ends_file`].
 //! 3. The files are synced before the log is purged ([`Archive::sync`]). After a crash, the log replays the rest.
 //! 4. [`retention`] removes what is too old, and more when the disk gets full. [`erasure`] removes whole histories at once.
 //! 5. [`restore_test`] regularly rebuilds the states and compares their checksums.
@@ -92,11 +92,11 @@ pub const PAGES: PageFormat = PageFormat {
 pub const FOLDER: &str = tidemark_host::data_directory::ARCHIVE;
 /// This file names the incarnation that owns the folder.
 const OWNER: &str = tidemark_host::data_directory::OWNER;
-/// The extension of temporary files and folders. A start removes them.
+/// The extension of temporary files and folders. They are removed at startup.
 const SCRATCH: &str = "scratch";
 /// A transaction waits in memory at most this long until it is written.
 const WRITE_EVERY: Duration = Duration::from_secs(10);
-/// The log is not applied for at most this long while the queue is full.
+/// How long applying the log may block on a full history queue.
 const ROOM_WAIT: Duration = Duration::from_secs(5);
 
 /// Where a voter keeps its history, and for how long.
@@ -125,9 +125,9 @@ pub struct Archive {
     beginning: tokio::sync::Mutex<()>,
     /// Counts the scratch paths that were given out.
     scratches: AtomicUsize,
-    /// Readers of files share this lock. A sweep holds it exclusively.
+    /// Readers of history files share this lock. Removing files takes it exclusively.
     reading: Arc<RwLock<()>>,
-    /// This lock is held during a sweep or an erasure, because each reads the links anew.
+    /// Serializes retention sweeps and erasures, because each reloads the branches' links.
     removing: tokio::sync::Mutex<()>,
     erased: parking_lot::Mutex<Erased>,
     past_states: PastStates,
@@ -136,7 +136,7 @@ pub struct Archive {
     tests: RestoreTestMetrics,
     backfill: Arc<BackfillState>,
     backup: BackupStatus,
-    /// Retention spares these states, because branches need them.
+    /// The states that retention must keep, because branches need them.
     pub pins: RetentionPins,
 }
 
@@ -218,8 +218,8 @@ impl Archive {
         self.shared.coverage.lock().since_ms
     }
 
-    /// Call this when the voter finds that the time `start_ms`, with which it started, was wrong. A coverage that has begun since
-    /// then begins now.
+    /// Call this when the voter finds that its start time `start_ms` was wrong. If the coverage began at or after `start_ms`, it is
+    /// reset to begin now.
     pub fn correct_coverage(&self, start_ms: u64) {
         let mut coverage = self.shared.coverage.lock();
         if coverage.since_ms >= start_ms {
@@ -254,7 +254,7 @@ impl Archive {
                 tracing::warn!(%database, error = %causes, "a transaction is not kept in the history");
                 self.shared.record_gap(database, self.now_ms());
                 if matches!(error, HistoryError::Archive(_)) {
-                    // All databases share the disk that failed.
+                    // A file error pauses all recording, because all databases share the disk.
                     self.shared.pause(true);
                 } else {
                     self.shared.deferred.lock().insert(database);
@@ -277,12 +277,12 @@ impl Archive {
             false => writer.push(transaction, memory),
         });
         if posted.is_err() {
-            // The writer has panicked, and logged that.
+            // The writer has panicked, which is already logged.
             self.shared.pause(true);
         }
     }
 
-    /// Waits until the writer has emptied its queue, and returns whether it has. It waits only once for a writer that hangs.
+    /// Waits for the writer to drain its queue. Returns false on timeout, or at once if an earlier drain is still pending.
     async fn make_room(&self) -> bool {
         if self.shared.is_making_room.swap(true, Ordering::AcqRel) {
             return false;
@@ -301,27 +301,27 @@ impl Archive {
         is_done
     }
 
-    /// Makes all recorded transactions durable, which are those committed up to `index`. It never fails: what cannot be kept
-    /// is a gap.
+    /// Makes all recorded transactions durable, which are those committed up to `index`. It never fails: a write error leaves a gap
+    /// in the history.
     pub async fn sync(&self, index: Option<u64>) {
-        // A writer that panicked has logged that.
+        // Ignore the error: it means that the writer panicked, which is already logged.
         let _ = self.ask(move |writer| writer.sync(index)).await;
     }
 
-    /// Makes the recorded transactions of one database durable. What cannot be kept is a gap.
+    /// Makes the recorded transactions of one database durable. A write error leaves a gap in the history.
     pub async fn sync_database(&self, database: LocalId) {
-        // A writer that panicked has logged that.
+        // Ignore the error: it means that the writer panicked, which is already logged.
         let _ = self.ask(move |writer| writer.sync_database(database)).await;
     }
 
-    /// Notes a gap: the voter has installed the databases of a peer at `index`, without the transactions that led there.
+    /// Records a gap: the voter has installed the databases of a peer at `index`, without the transactions that led there.
     pub async fn skip_to(&self, index: Option<u64>) {
         let now_ms = self.now_ms();
         let forgotten = self.ask(move |writer| {
             writer.interrupt_all(now_ms);
             writer.sync(index);
         });
-        // A writer that panicked has logged that.
+        // Ignore the error: it means that the writer panicked, which is already logged.
         let _ = forgotten.await;
     }
 
@@ -334,11 +334,11 @@ impl Archive {
         let reading = Arc::clone(&self.reading).read_owned().await;
         let written = self.ask(move |writer| writer.write(database));
         written.await.map_err(|_| HistoryError::Stopped)?;
-        // Every state may depend on that image.
+        // Wait for an image that is being written, because every state may depend on it.
         self.image_written(database).await;
         let directory = self.directory(database);
         let read = self.on_thread(move || {
-            // The thread holds the lock, because it continues if the caller gives up.
+            // The thread holds the lock, because it keeps running if the caller is cancelled.
             let _reading = reading;
             read(&History::open(&directory)?)
         });
@@ -369,8 +369,8 @@ impl Archive {
         }
     }
 
-    /// Returns a new path for a temporary file or folder. It is never reused, because the thread of a caller that gave up
-    /// may still use the last one.
+    /// Returns a new path for a temporary file or folder. It is never reused, because the thread of a cancelled caller may still use
+    /// the last one.
     pub(crate) fn scratch(&self, database: LocalId) -> DiskPath {
         let number = self.scratches.fetch_add(1, Ordering::Relaxed);
         self.root.join(format!("{database}-{number}.{SCRATCH}"))
@@ -389,7 +389,7 @@ impl Archive {
         self.environment.clock.unix_ms()
     }
 
-    /// Returns the time by which states expire.
+    /// Returns the current time as used to decide which states have expired.
     pub(crate) fn expiry_ms(&self) -> u64 {
         self.environment.clock.expiry_ms()
     }
@@ -408,12 +408,12 @@ impl Archive {
         self.expiry_ms().saturating_sub(self.retention_ms())
     }
 
-    /// Returns the oldest time whose state a restore test demands. [`Self::horizon_ms`] may be before what is removed already.
+    /// Returns the oldest time that a restore test must cover. [`Self::horizon_ms`] may include states that are already removed.
     pub(crate) fn tested_since_ms(&self) -> u64 {
         self.now_ms().saturating_sub(self.retention_ms())
     }
 
-    /// Runs a job that blocks.
+    /// Runs a blocking job on the thread pool.
     pub async fn on_thread<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
@@ -429,7 +429,7 @@ impl Archive {
         let (done, answer) = oneshot::channel();
         // If the writer has panicked, the job is dropped and the receiver fails.
         let _ = self.writer.post(move |writer| {
-            // The caller may have given up.
+            // The caller may have dropped the receiver.
             let _ = done.send(question(writer));
         });
         answer
@@ -470,7 +470,7 @@ impl Archive {
                     writer.write_all();
                     writer.note_ends();
                 });
-                // A writer that panicked has logged that.
+                // Ignore the error: it means that the writer panicked, which is already logged.
                 let _ = written.await;
             }
         }
@@ -490,7 +490,7 @@ impl Archive {
                 return;
             }
             let now_ms = self.now_ms();
-            // No transaction was recorded during the pause.
+            // Record a gap in all histories, because no transaction was recorded during the pause.
             if self
                 .ask(move |writer| writer.interrupt_all(now_ms))
                 .await

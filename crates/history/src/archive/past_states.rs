@@ -1,6 +1,6 @@
-//! Makes past states: near ones from the present and the [`pages`] that differ, others by a whole rebuild.
+//! Builds past states: *near* ones from the live database and the [`pages`] that differ, others by a full rebuild.
 //!
-//! A state that is queried is an empty database that shows these pages. It stays in a cache while it is used.
+//! To run queries, an empty database is opened that serves the past state's pages. It stays in a cache while it is used.
 
 mod pages;
 mod remote;
@@ -32,7 +32,7 @@ const CACHED_MAX: usize = 4;
 /// A state stays in the cache this long after its last use.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
-/// A past state, open for reading. It may hold a snapshot of the present, so drop it soon.
+/// A past state, open for reading. It may hold a snapshot of the live database, so drop it soon.
 #[derive(Debug)]
 pub struct PastState {
     pages: PastPages,
@@ -44,7 +44,7 @@ impl PastState {
         &self.pages
     }
 
-    /// Returns the database that shows this state, for as long as this value lives.
+    /// Returns a database with this state's content. It is readable for as long as `self` lives.
     pub fn database(&self) -> &Arc<Database> {
         &self.open.database
     }
@@ -53,13 +53,13 @@ impl PastState {
 #[derive(Debug)]
 struct OpenState {
     database: Arc<Database>,
-    /// It is never locked. It keeps the files open.
+    /// The owner connection, held only to keep the files open. The mutex is never locked.
     _owner: Mutex<Owner>,
     // This field is last, so that the folder is removed after the files are closed.
     _folder: TempDir,
 }
 
-/// A past state that may be asked for again.
+/// An entry in the cache of past states.
 #[derive(Clone, Debug)]
 struct CachedState {
     key: (LocalId, Position),
@@ -68,19 +68,19 @@ struct CachedState {
     open: Arc<OpenState>,
 }
 
-/// What the callers that ask for past states share.
+/// The cache of past states, and the progress counter for building them.
 #[derive(Debug, Default)]
 pub(super) struct PastStates {
     cached: Mutex<Vec<CachedState>>,
     progress: Arc<AtomicU64>,
 }
 
-/// A state that a caller asks for.
+/// A request for a past state.
 #[derive(Clone)]
 struct Wanted {
     database: LocalId,
     position: Position,
-    /// It is weak, so that no wait for the history keeps the voter from deleting or replacing the files.
+    /// The live database. The reference is weak, so that a waiting request does not block deleting or replacing its files.
     present: Weak<Database>,
 }
 
@@ -96,8 +96,8 @@ impl Wanted {
 }
 
 impl Archive {
-    /// Returns the pages of a past state. `present` is the database as it is now, which the caller keeps open. Without it,
-    /// the state is rebuilt whole.
+    /// Returns the pages of a past state. `present` is the database as it is now, which the caller keeps open. Without it, the state
+    /// is fully rebuilt.
     pub fn past_pages(
         &self,
         database: LocalId,
@@ -122,8 +122,8 @@ impl Archive {
         resumed.map(|resumed| *pages = resumed).is_some()
     }
 
-    /// Opens the state of [`Archive::past_pages`] for reading. Work that has begun continues if the caller gives up, so a
-    /// query that took too long finds the state the next time.
+    /// Opens the state of [`Archive::past_pages`] for reading. The work continues if the caller is cancelled, so the retry of a query
+    /// that timed out finds the state in the cache.
     pub fn past_state(
         self: &Arc<Self>,
         database: LocalId,
@@ -136,7 +136,7 @@ impl Archive {
             if let Some(state) = self.cached_state(&wanted).await {
                 return Ok(state);
             }
-            // Each task takes its permit first, which bounds those that no caller waits for.
+            // Take the permit before spawning the task, to bound the number of tasks whose callers were cancelled.
             let permit = self.fetch_permit(database).await;
             if wanted.present.strong_count() == 0 || self.cached(&wanted).is_some() {
                 drop(permit);
@@ -169,7 +169,7 @@ impl Archive {
         })
     }
 
-    /// Rebuilds a past state in a file that has no name, and checks its checksum.
+    /// Rebuilds a past state in an unlinked temporary file, and verifies its checksum.
     pub fn build_state(
         &self,
         database: LocalId,
@@ -181,8 +181,7 @@ impl Archive {
         })
     }
 
-    /// Counts the pages that were read for past states, of all databases: a caller that waits for its turn does not stand
-    /// still.
+    /// Returns the number of pages read for past states. It counts all databases, so that a queued caller sees progress too.
     pub fn progress(&self) -> u64 {
         self.past_states.progress.load(Ordering::Relaxed)
     }
@@ -195,7 +194,7 @@ impl Archive {
     /// Rebuilds the newest state of a database as a durable [`Prepared`] file in `folder`. Returns `None` if the history has a
     /// state after `position`.
     ///
-    /// The thread that writes holds `guard`, even if the caller gives up. The caller gets it back on success.
+    /// The thread that writes holds `guard`, even if the caller is cancelled. The caller gets it back on success.
     pub async fn prepare_newest<G: Send + 'static>(
         &self,
         database: LocalId,
@@ -217,7 +216,7 @@ impl Archive {
         built.await
     }
 
-    /// The thread holds `guard`, even if the caller gives up.
+    /// Rebuilds a state on a blocking thread, which holds `guard` even if the caller is cancelled.
     async fn rebuild(
         &self,
         database: LocalId,
@@ -235,11 +234,11 @@ impl Archive {
         built.await
     }
 
-    /// Returns `None` if the state is not near, or if anything fails. The rebuild that follows then reports why.
+    /// Builds a state from the live database and old pages. `None` if too many differ or on an error, which a full rebuild reports.
     async fn near_pages(&self, wanted: Wanted, permit: Permit) -> Option<PastPages> {
         let (position, present) = (wanted.position, wanted.present);
         let of = Weak::clone(&present);
-        // This comes first, so that the history reaches that state.
+        // Take the snapshot before opening the history, so that the history includes the snapshot's state.
         let now = self.on_thread(move || {
             let (database, snapshot) = snapshot_of(&of)?;
             Some(match snapshot.position() {
@@ -259,7 +258,7 @@ impl Archive {
     }
 
     async fn fetch_permit(&self, database: LocalId) -> Permit {
-        // Wait without the permit, which other callers need.
+        // Wait for an unfinished image before taking the permit, which other callers need.
         self.image_written(database).await;
         let fetches = &self.environment.budget.history_fetches;
         fetches.reserve(1).await
@@ -312,7 +311,7 @@ impl Archive {
         Ok(state)
     }
 
-    /// Takes a state from the cache, and brings it up to date with the present. One for which that fails is made again.
+    /// Returns a cached state, attached to a new snapshot of the live database. If that fails, the caller must build it again.
     async fn cached_state(&self, wanted: &Wanted) -> Option<PastState> {
         let CachedState { content, open, .. } = self.cached(wanted)?;
         let pages = self.attach(&content, wanted).await?;

@@ -11,14 +11,14 @@ use tidemark_protocol::{Failure, FailureKind, Incarnation, LocalId, NodeId};
 
 use super::routes::{HISTORY_PATH, HistoryList, Listing};
 
-/// A member has this long to say which histories it has. It is short, because other members are asked afterwards.
+/// The timeout for listing a member's histories. It is short, because the other members are tried afterwards.
 const FIRST_WAIT: Duration = Duration::from_secs(5);
-/// A member has this long for any other answer.
+/// The timeout for all other requests to a member.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
-/// The largest answer lists the UUIDs of all databases.
+/// The size limit of a response. The largest one lists the UUIDs of all databases.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// A member did not give what was asked for.
+/// A request to another member failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct PeerError(pub(super) String);
@@ -81,7 +81,7 @@ impl Peer {
         Ok(piece)
     }
 
-    /// Posts to any route of the member. The failure has the member's kind if it names one, and is retryable otherwise.
+    /// Posts to any route of the member. An error has the failure kind from the response header, or is retryable without one.
     pub fn post<'a>(
         &'a self,
         path: &'a str,

@@ -1,5 +1,5 @@
-//! Pins states against retention, whatever their age. A branch needs its origin while it lacks its content, and while its
-//! history begins with a link.
+//! Pins states against retention, whatever their age. A branch needs its origin (the parent's state) while it lacks its content, and
+//! while its history begins with a link.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::Databases;
 
 /// A state stays pinned this long for a branch that the catalogue does not list yet.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
-/// At most this many requests are remembered. Beyond that the oldest is forgotten.
+/// The limit on temporary pins for new branches. Beyond it, the oldest pin is dropped.
 const REQUESTS_MAX: usize = 65_536;
 /// The longest wait for the catalogue after a start.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
@@ -23,11 +23,11 @@ const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
 /// The states that retention must not remove.
 #[derive(Debug, Default)]
 pub struct RetentionPins {
-    /// These are the origins of branches that are about to be created, each with its expiry, oldest first.
+    /// The origins of branches that are about to be created, each with its expiry, oldest first.
     requested: Mutex<VecDeque<(Origin, Instant)>>,
-    /// These are the branches that the catalogue lists. It is `None` until the catalogue was read.
+    /// The branches that the catalogue lists. `None` until the catalogue has been read.
     listed: watch::Sender<Option<Vec<(LocalId, Origin)>>>,
-    /// The links on disk, by parent and branch. Each sweep reads them first.
+    /// The links on disk, by parent and branch. Each retention sweep reloads them first.
     pub(super) links: Mutex<BTreeMap<(LocalId, LocalId), Link>>,
 }
 
@@ -46,7 +46,7 @@ impl RetentionPins {
         self.listed.send_replace(Some(branches));
     }
 
-    /// Waits a while for the catalogue to be read. Until then nothing may be removed.
+    /// Waits for the catalogue to be read, and returns false on timeout. No history may be removed before it is read.
     pub(super) async fn are_known(&self) -> bool {
         let mut listed = self.listed.subscribe();
         let known = timeout(CATALOGUE_WAIT, listed.wait_for(Option::is_some));
@@ -65,7 +65,7 @@ impl RetentionPins {
         all.map(|origin| origin.position).min_by(Position::age)
     }
 
-    /// Returns the states of a database that listed branches need, because they lack their content.
+    /// Returns the states of `database` that are needed by branches in the catalogue that have no content yet.
     pub(super) fn awaited(&self, database: LocalId, databases: &dyn Databases) -> Vec<Origin> {
         let is_empty = |branch| {
             databases
@@ -89,12 +89,12 @@ impl RetentionPins {
             .collect()
     }
 
-    /// Lets all requests expire at once. It is for tests.
+    /// Drops all temporary pins. For tests.
     pub fn forget_requests(&self) {
         self.requested().clear();
     }
 
-    /// Drops the expired requests, and returns the others.
+    /// Drops the expired temporary pins, and returns the others.
     fn requested(&self) -> MutexGuard<'_, VecDeque<(Origin, Instant)>> {
         let mut requested = self.requested.lock();
         let now = Instant::now();

@@ -1,15 +1,15 @@
 //! Regularly restores every history, and compares the result with the checksum of its position.
 //!
-//! 1. The newest state must be the database's own, and is rebuilt from the files.
+//! 1. The newest state must match the live database, and is rebuilt from the files.
 //! 2. So is the rest of the retention window: from each image to the next one, and one random state in between.
 //! 3. The files that were there at the last test must still be there.
 //!
-//! The task tests one database at a time, first the one that has waited longest. A test reads what a restore reads, but
-//! writes no file. It takes a part of one core, eight bytes of memory for each page, and no disk space. Between slices it
-//! holds no lock.
+//! The task tests one database at a time, first the one that has waited longest. A test reads what a restore reads, but writes no
+//! file. It takes a fraction of one CPU core, eight bytes of memory for each page, and no disk space. Between its short jobs it holds
+//! no lock.
 //!
-//! After a failed test the folder has a file `unproved`, and nothing of that history is removed until a test passes. If the
-//! newest state is lost, the history restarts with an image of the present one. The damage leaves the window in the end.
+//! After a failed test the folder has a file `unproved`, and nothing of that history is removed until a test passes. If the newest
+//! state is lost, the history restarts with an image of the live database. The damaged part eventually expires.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -30,21 +30,21 @@ use super::idle::written_databases;
 use super::{Archive, HistoryError, PAGES};
 use crate::Databases;
 
-/// This file is in the folder of a history that failed its test, and says why.
+/// This file marks a history that failed its restore test, and contains the reason.
 const FAILED_FILE: &str = "unproved";
-/// The first tests wait this long, because a start has enough to do.
+/// The delay before the first tests, which keeps their load away from startup.
 const FIRST_WAIT: Duration = Duration::from_secs(600);
 /// The time between two tests of a history, in milliseconds.
 const EVERY_MS: u64 = 6 * 3600 * 1000;
 /// The time until the next test after one that failed or was inconclusive, in milliseconds.
 const AGAIN_MS: u64 = 3600 * 1000;
-/// The task looks this often for tests that are due.
+/// How often the task checks for tests that are due.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// The shortest pause between two tests.
 const PAUSE: Duration = Duration::from_millis(20);
 /// One job on a thread reads this many frames or blocks.
 const SLICE: usize = 8;
-/// A pause is this many times as long as the work before it.
+/// To limit its load, a test sleeps this many times as long as it has just worked.
 const REST: u32 = 4;
 
 /// The results of the tests.
@@ -90,7 +90,7 @@ impl RestoreTestMetrics {
 /// The reason why a history failed its test.
 #[derive(Debug)]
 struct Finding {
-    /// This is the state that cannot be rebuilt, and when it was the newest, if that is known.
+    /// The state that cannot be rebuilt and a time at which it was current, if known.
     state: Option<(Position, u64)>,
     /// The newest state is lost.
     is_newest: bool,
@@ -124,7 +124,7 @@ impl From<HistoryError> for TestError {
 
 impl From<Finding> for TestError {
     fn from(finding: Finding) -> Self {
-        // Only a missing file or EIO shows damage. Other errors of the system say nothing about the files.
+        // Only a missing file or EIO indicates damage. Any other I/O error makes the test inconclusive.
         let broken = Some(rustix::io::Errno::IO.raw_os_error());
         if let ArchiveError::Io { source, .. } = &finding.error
             && source.kind() != ErrorKind::NotFound
@@ -183,7 +183,7 @@ impl Archive {
         }
     }
 
-    /// Schedules new histories, and forgets those that were removed.
+    /// Adds schedules for new histories, and drops those of removed ones.
     async fn refresh_schedules(
         &self,
         databases: &dyn Databases,
@@ -247,7 +247,7 @@ impl Archive {
                 let noted = self.on_thread(move || note_result(&directory, None)).await;
                 noted.map(|noted| noted.map(|()| true))
             }
-            // A sweep may have removed the files during the test.
+            // Retention may have removed the files during the test.
             Err(_) if self.removals() != removals => return None,
             Err(TestError::Inconclusive(error)) => {
                 tracing::warn!(%database, %error, "the history of a database cannot be proved now");
@@ -286,7 +286,7 @@ impl Archive {
         let gaps = self.shared.gaps.load(Ordering::Acquire);
         let is_whole =
             self.shared.coverage.lock().is_whole && !self.shared.paused.load(Ordering::Acquire);
-        // Every applied transaction was recorded before, so the history that is read next has this state.
+        // Read the position first: transactions are recorded before they are applied, so the history read below must include it.
         let present = databases.position(database);
         let present = present.filter(|present| is_whole && present.seq != Seq::ZERO);
         let history = self.read(database, |history| Ok(Arc::new(history.clone())));
@@ -337,7 +337,7 @@ impl Archive {
         Ok(noted.await?.map_err(unknown)?)
     }
 
-    /// Rebuilds a state in slices, without writing it, and compares its checksum.
+    /// Rebuilds a state in short, throttled jobs, without writing it, and compares its checksum.
     pub(crate) async fn test_restore(
         &self,
         history: Arc<History>,
@@ -369,7 +369,7 @@ impl Archive {
         }
     }
 
-    /// Runs a job that reads files. No sweep removes any meanwhile.
+    /// Runs a blocking job under the read lock, so that retention removes no files meanwhile.
     pub(super) async fn on_thread_reading<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,

@@ -1,5 +1,5 @@
-//! Removes history that is older than the retention period, at most an hour late. Ages count from the clock's time for expiry,
-//! which a jump of the wall clock does not advance.
+//! Removes history that is older than the retention period, at most an hour late. Ages are measured against `expiry_ms`, which a jump
+//! of the wall clock does not advance.
 //!
 //! A sweep removes nothing of a history that failed its last test ([`super::restore_test`]), and no state that a branch
 //! needs ([`super::pins`]). Deleted databases keep their history as long as others. When the disk gets full, the sweep
@@ -21,13 +21,13 @@ use super::restore_test::has_failed_test;
 use super::{Archive, HistoryError, PAGES, disk_space};
 use crate::Databases;
 
-/// This file is in the folder of a deleted database, and says when the voter noticed the deletion.
+/// This file marks the history of a deleted database, and holds the time at which the voter noticed the deletion.
 const DELETED: &str = "deleted";
-/// The task checks this often whether the disk gets full.
+/// How often the task checks whether the disk is filling up.
 const LOOK_EVERY: Duration = Duration::from_secs(600);
-/// A sweep follows at least every sixth check, so once an hour.
+/// Expired history is removed at least on every sixth disk check, so once an hour.
 const LOOKS_PER_SWEEP_MAX: u64 = 6;
-/// A short period has this many sweeps, as far as there are checks. Otherwise most of the history would be overdue.
+/// A short retention period gets this many sweeps, at most one per disk check. Otherwise most of the history would be overdue.
 const SWEEPS_PER_PERIOD: u64 = 6;
 /// History is kept at least this long, however full the disk is.
 const KEPT_MIN: Duration = Duration::from_secs(3600);
@@ -41,7 +41,7 @@ impl Archive {
         let looks_per_sweep = (looks_per_period / SWEEPS_PER_PERIOD).clamp(1, LOOKS_PER_SWEEP_MAX);
         for look in 0_u64.. {
             tick.tick().await;
-            // The first sweep waits for the second check, because a start has enough to do.
+            // Do not sweep on the first tick, to keep the load away from startup.
             let is_due = look > 0 && (look - 1) % looks_per_sweep == 0;
             if is_due || self.is_scarce().await {
                 self.sweep(databases).await;
@@ -88,7 +88,7 @@ impl Archive {
             for database in folders {
                 let is_listed = databases.has(database);
                 if !is_listed {
-                    // A writer that panicked has logged that.
+                    // Ignore the error: it means that the writer panicked, which is already logged.
                     let _ = self.ask(move |writer| writer.close(database)).await;
                 }
                 let is_cancelled = !is_listed && databases.is_cancelled_copy(database).await;
@@ -129,13 +129,13 @@ impl Archive {
                 tracing::warn!(%database, %branch, %error, "old history remains, because a branch needs it");
             }
         }
-        // Files must stay while they are read.
+        // Take the lock exclusively, so that no file is removed while it is read.
         let alone = Arc::clone(&self.reading).write_owned().await;
-        // Read the pins under the lock: a request for a branch pins first, and reads afterwards.
+        // Read the pins under the lock: creating a branch pins its origin first, and reads the history afterwards.
         let pinned = self.pins.oldest(database, databases);
         let shared = Arc::clone(&self.shared);
         let swept = self.on_thread(move || {
-            // It is declared first, so it is removed after the lock is released, or else at the next start.
+            // `scratch` is declared before the lock guard, so its folder is deleted after the unlock, or else at the next start.
             let scratch = TempDir::at(scratch);
             let _alone = alone;
             let swept = sweep_folder(&directory, scratch.path(), is_listed, pinned, moment);
@@ -146,7 +146,7 @@ impl Archive {
         });
         let (begins, has_expired) = swept.await??;
         if has_expired {
-            // A writer that panicked has logged that.
+            // Ignore the error: it means that the writer panicked, which is already logged.
             let _ = self.ask(move |writer| writer.note_expired(database)).await;
         }
         if let Some(begins) = begins {
@@ -176,7 +176,7 @@ fn sweep_folder(
     if is_listed {
         remove_if_present(&directory.join(DELETED)).map_err(io)?;
     } else if deleted_ms(directory, now_ms).map_err(io)? <= horizon_ms && pinned.is_none() {
-        // Move it atomically: a part of the files would pass for the whole history of a database that ended earlier.
+        // Move the folder away atomically: a partly deleted one would look like a complete history that ends earlier.
         directory.rename_durably(scratch).map_err(io)?;
         return Ok(None);
     }
@@ -185,12 +185,12 @@ fn sweep_folder(
     }
     let history = History::open(directory)?;
     let horizon_ms = pinned.map_or(horizon_ms, |at| history.horizon_keeping(at, horizon_ms));
-    // Pruning rebuilds the new first state, and then writes its image.
+    // Pruning needs space for two copies: it rebuilds the new first state, and then writes its image.
     disk_space::check(directory, 2 * history.state_bytes_max())?;
     Ok(history.prune_before(horizon_ms, scratch, PAGES)?)
 }
 
-/// Returns when the voter noticed that the database is deleted. If it had not yet, this notes the present time.
+/// Returns when the voter first noticed the database's deletion. Records `now_ms` if no time is recorded yet.
 fn deleted_ms(directory: &DiskPath, now_ms: u64) -> io::Result<u64> {
     let noted = noted_deleted(directory)?;
     if noted.is_none() {
@@ -203,7 +203,7 @@ fn deleted_ms(directory: &DiskPath, now_ms: u64) -> io::Result<u64> {
 pub(super) fn noted_deleted(directory: &DiskPath) -> io::Result<Option<u64>> {
     match directory.join(DELETED).read_to_string() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // A kill may have left the file empty. It is then written again, so the history stays longer, but not for ever.
+        // A crash may have left the file empty. It is then written again, so the history stays longer, but not for ever.
         text => Ok(text?.trim().parse().ok()),
     }
 }
@@ -228,7 +228,7 @@ mod tests {
 
     use super::*;
 
-    /// At stake: the history is all that is left of a database that was deleted by mistake.
+    /// The history is the only way to recover a database that was deleted by mistake.
     #[test]
     fn folder_of_a_deleted_database_stays_for_as_long_as_others_keep_theirs() {
         let home = TempDir::new().unwrap();
@@ -251,8 +251,7 @@ mod tests {
         assert!(!sweep(false, 1400));
     }
 
-    /// At stake: a kill leaves a history that never expires, or a part of one, from which an undeletion brings an older
-    /// state.
+    /// A crash must not leave a history that never expires, nor a partial one from which an undelete restores a stale state.
     #[test]
     fn folder_of_a_deleted_database_goes_in_one_step_though_a_kill_left_its_marker_empty() {
         let home = TempDir::new().unwrap();

@@ -1,4 +1,4 @@
-//! Gives this voter's history to another member that lacks some of it ([`super::backfill`]).
+//! Serves this voter's history to another member that lacks some of it ([`super::backfill`]).
 //!
 //! | `GET /tidemark/v1/cell/history` + | answer |
 //! |---|---|
@@ -69,7 +69,7 @@ struct Server {
 
 /// Returns the routes by which other members read this voter's history. `archive` is `None` if it keeps none.
 ///
-/// `refuse` returns the answer to a request that lacks the cluster secret or is meant for another voter.
+/// `refuse` returns the error response for a request that lacks the cluster secret or is meant for another voter.
 pub fn routes<S>(archive: Option<Arc<Archive>>, refuse: Box<Refuse>) -> Router<S> {
     let of_database = format!("{HISTORY_PATH}/{{database}}");
     Router::new()
@@ -133,7 +133,7 @@ async fn piece(
     answer(&server, &headers, piece).await
 }
 
-/// Answers a member that knows the secret. A `body` of `None` means that there is no such thing.
+/// Builds the response from `body`, unless `refuse` rejects the request. A `body` of `None` becomes a 404.
 async fn answer(
     server: &Server,
     headers: &HeaderMap,

@@ -19,31 +19,31 @@ pub(crate) type SyncedFiles = HashMap<(LocalId, String), u64>;
 
 #[derive(Debug)]
 pub(super) struct Shared {
-    /// The next transaction of these databases continues their history.
+    /// The databases that are being recorded: their next transaction continues their history.
     pub(super) recording: Mutex<HashSet<LocalId>>,
-    /// The history of these databases could not begin. It is tried again a little later.
+    /// The databases whose history failed to start. They are retried a little later.
     pub(super) deferred: Mutex<HashSet<LocalId>>,
     pub(super) images_in_progress: Mutex<Vec<(LocalId, Position)>>,
-    /// It is notified when the job of an image ends, whatever its result.
+    /// Notified when a job that writes an image ends, whatever its result.
     pub(super) image_done: Notify,
     pub(super) coverage: Mutex<Coverage>,
     /// Counts the gaps since the start.
     pub(super) gaps: AtomicUsize,
-    /// It is notified after each gap.
+    /// Notified after each gap in the history.
     pub(super) gap_opened: Notify,
-    /// Counts the sweeps that removed files.
+    /// Counts the times that files were removed, as by retention or an erasure.
     pub(super) removals: AtomicUsize,
-    /// Counts the bytes that are queued for the writer, or wait there.
+    /// Counts the bytes in the writer's queue and buffers.
     pub(super) queued: Pool,
-    /// The writer was asked to empty its queue, and has not yet.
+    /// Set while a request to drain the writer's queue is pending.
     pub(super) is_making_room: AtomicBool,
     /// No transaction is recorded while this is set.
     pub(super) paused: AtomicBool,
     pub(super) written: Counter,
     pub(super) is_paused: Gauge,
-    /// These files were synced since the uploader last asked. Without an uploader it is never set.
+    /// The files synced since the uploader last took this list. Never set without an uploader.
     pub(super) synced_files: OnceLock<Mutex<SyncedFiles>>,
-    /// The histories of these databases may go further than the file `ends` says.
+    /// The databases whose history may have grown past its position in the file `ends`.
     pub(super) grown: Mutex<BTreeSet<LocalId>>,
 }
 
@@ -68,7 +68,7 @@ impl Shared {
         }
     }
 
-    /// Reports a file that was written and synced to the writer and to the uploader.
+    /// Notifies the writer and the uploader that a file was written and synced.
     pub(super) fn report_synced(&self, path: &DiskPath) {
         let name = |path: &DiskPath| Some(path.file_name()?.to_str()?.to_owned());
         let database = path.parent().as_ref().and_then(name);
@@ -85,13 +85,13 @@ impl Shared {
         }
     }
 
-    /// Notes that a committed transaction of this database was not recorded.
+    /// Records a gap: a committed transaction of this database is missing from its history.
     pub(super) fn record_gap(&self, database: LocalId, now_ms: u64) {
         self.recording.lock().remove(&database);
         self.restart_coverage(now_ms);
     }
 
-    /// Notes that transactions before this moment may be missing.
+    /// Records that transactions before `now_ms` may be missing.
     pub(super) fn restart_coverage(&self, now_ms: u64) {
         let mut coverage = self.coverage.lock();
         self.gaps.fetch_add(1, Ordering::AcqRel);

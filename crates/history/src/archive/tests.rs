@@ -1,4 +1,4 @@
-//! The archive beside databases of the engine. Tests that need a whole voter are in `tidemark-primary`.
+//! Tests the archive with real engine databases. Tests that need a whole voter are in `tidemark-primary`.
 
 #![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
@@ -23,7 +23,7 @@ async fn idle_database_is_in_the_history_as_well() {
     let orders = voter.create(None).await;
     let (id, position) = (orders.id(), voter.write(&orders, TABLE).await);
     voter.archive.sync(Some(3)).await;
-    // A version without history left no such folder.
+    // Simulate an upgrade from a version without history, which had no archive folder.
     std::fs::remove_dir_all(&folder).unwrap();
     let archive = open_archive(home.path(), Some(3));
     assert!(!history_is_whole(&folder).unwrap());
@@ -33,7 +33,7 @@ async fn idle_database_is_in_the_history_as_well() {
     assert_eq!(newest.await.unwrap().unwrap().restorable, Some(position));
 }
 
-/// At stake: a burst of writes leaves a gap, and the database cannot be undeleted.
+/// A write burst must not leave a gap in the history, or the database could not be undeleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_waits_for_room_in_the_queue_unless_the_writer_hangs() {
     let home = TempDir::new().unwrap();
@@ -57,7 +57,7 @@ async fn transaction_waits_for_room_in_the_queue_unless_the_writer_hangs() {
     assert!(!archive.shared.is_making_room.load(Ordering::Acquire));
 }
 
-/// At stake: an undeletion takes the end of the history for the last state.
+/// The history must reach the last transaction, because an undelete restores the state at its end.
 #[tokio::test(flavor = "multi_thread")]
 async fn replay_after_an_unfinished_image_continues_at_the_end() {
     let home = TempDir::new().unwrap();
@@ -75,7 +75,7 @@ async fn replay_after_an_unfinished_image_continues_at_the_end() {
     assert_eq!(ends, [third]);
 }
 
-/// At stake: a state that takes longer to make than a query may wait could never be read.
+/// If a rebuild were cancelled with its query, a state that takes longer than the query's deadline could never be read.
 #[tokio::test(flavor = "multi_thread")]
 async fn past_state_is_rebuilt_once_although_its_first_reader_gave_up() {
     let home = TempDir::new().unwrap();

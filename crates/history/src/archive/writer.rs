@@ -1,5 +1,4 @@
-//! Writes the recorded transactions of all databases. The writer knows the end of each history that it wrote to, and holds
-//! no file open.
+//! Writes the recorded transactions of all databases. The writer tracks the end of each history that it wrote to, and holds no file open.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -17,18 +16,18 @@ use tidemark_protocol::{Epoch, LocalId, Seq, Transaction};
 use super::files::failed;
 use super::{EndsFile, Shared, SyncedFiles, disk_space};
 
-/// At most this many bytes of one database wait in memory. They are compressed together.
+/// At most this many bytes are buffered for one database. They are compressed together.
 const DATABASE_BYTES_MAX: usize = 8 << 20;
-/// At most this many transactions of one database wait.
+/// At most this many transactions are buffered for one database.
 const DATABASE_COUNT_MAX: usize = 16_384;
-/// At most this many bytes of all databases wait, or half of the queue.
+/// The limit on buffered bytes for all databases together. Half of the queue's size applies if that is less.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// A new segment begins at this size, because retention removes whole segments.
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
-/// It also begins after a quarter of the retention period, within these bounds.
+/// A new segment begins after a quarter of the retention period, clamped to these bounds.
 const SEGMENT_AGE_MIN: Duration = Duration::from_secs(300);
 const SEGMENT_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Up to this many files are synced one by one. For more, the writer syncs the whole file system, which holds up the log.
+/// Up to this many files are synced one by one. For more, the writer syncs the whole file system, which stalls the Raft log.
 const SYNCED_ALONE_MAX: usize = 256;
 
 /// The end of one history, and the transactions that wait to be written there.
@@ -39,7 +38,7 @@ struct Tail {
     memory: Reservation,
 }
 
-/// The writer of all histories. It runs in a strand.
+/// The writer of all histories. Its jobs run one at a time, in order, on the thread pool.
 pub(super) struct Writer {
     root: DiskPath,
     clock: Arc<dyn Clock>,
@@ -81,12 +80,12 @@ impl Writer {
             memory: Reservation::empty(self.shared.queued.clone(), Holder::of(database)),
         };
         if let Some(old) = self.tails.insert(database, tail) {
-            // The image of the old tail failed, so its transactions build on nothing.
+            // Discard the old tail's buffered transactions: writing their base image failed.
             self.waiting_bytes -= old.memory.amount();
         }
     }
 
-    /// Takes a transaction of a database that has a tail. It writes when enough waits, or before a gap.
+    /// Buffers a transaction of a database that is being recorded. Writes the buffer when it is full, or before a gap.
     pub(super) fn push(&mut self, transaction: Transaction, memory: Reservation) {
         let header = *transaction.header();
         let database = header.database;
@@ -97,7 +96,7 @@ impl Writer {
         let last = tail.waiting.last();
         let last = last.map_or(tail.end.last(), |last| last.header().next);
         if last.reached(&header.next) {
-            // The log replays a transaction that the history has.
+            // Skip a transaction that the log replays and the history already has.
             return;
         }
         if last != header.base {
@@ -123,7 +122,7 @@ impl Writer {
         self.interrupt(transaction.header().database);
     }
 
-    /// Writes what waits. The next transaction of the database restarts its history.
+    /// Writes the buffered transactions. The next transaction of the database restarts its history.
     pub(super) fn interrupt(&mut self, database: LocalId) {
         self.write(database);
         self.abandon(database);
@@ -140,14 +139,14 @@ impl Writer {
         self.shared.record_gap(database, self.clock.unix_ms());
     }
 
-    /// Writes what waits of a deleted database, and forgets it.
+    /// Writes the buffered transactions of a deleted database, and stops recording it.
     pub(super) fn close(&mut self, database: LocalId) {
         self.write(database);
         self.discard(database);
         self.shared.recording.lock().remove(&database);
     }
 
-    /// Writes the waiting transactions of a database.
+    /// Writes the buffered transactions of a database.
     pub(super) fn write(&mut self, database: LocalId) {
         let Some(tail) = self.tails.get_mut(&database) else {
             return;
@@ -175,7 +174,7 @@ impl Writer {
         }
     }
 
-    /// Writes all waiting transactions.
+    /// Writes all buffered transactions.
     pub(super) fn write_all(&mut self) {
         let waiting = self
             .tails
@@ -187,7 +186,7 @@ impl Writer {
         }
     }
 
-    /// Writes all waiting transactions, and syncs the files.
+    /// Writes all buffered transactions, and syncs the files.
     pub(super) fn write_and_sync(&mut self) {
         self.write_all();
         let unsynced = std::mem::take(&mut self.unsynced);
@@ -195,14 +194,14 @@ impl Writer {
         self.note_ends();
     }
 
-    /// Notes the ends of the histories that have grown.
+    /// Updates the file `ends` with the last position of each history that has grown.
     pub(super) fn note_ends(&mut self) {
         let grown = std::mem::take(&mut *self.shared.grown.lock());
         let known = &self.ends.ends().positions;
         let changes = grown.into_iter().filter_map(|database| {
             let end = match self.tails.get(&database) {
                 Some(tail) => (tail.end.last().epoch, tail.end.last().seq),
-                // The restore test reports a folder that cannot be read.
+                // Skip an unreadable folder. The restore test reports it.
                 None => Ends::find(&self.root.join(database.to_string())).ok()??,
             };
             (end.1 != Seq::ZERO && Some(&end) > known.get(&database)).then_some((database, end))
@@ -211,9 +210,9 @@ impl Writer {
         self.update_ends(changes);
     }
 
-    /// Notes that retention has removed the whole history of a database.
+    /// Records that retention has removed the whole history of a database.
     pub(super) fn note_expired(&mut self, database: LocalId) {
-        // The first update after a start must have all histories.
+        // Write pending changes first: the first update of the file `ends` after a start must cover all histories.
         self.note_ends();
         self.update_ends([(database, (Epoch::FIRST, Seq::ZERO))].into());
     }
@@ -232,7 +231,7 @@ impl Writer {
         }
     }
 
-    /// Returns the time up to which the ends are those of the databases. It stands still while a history lacks a newest state.
+    /// Returns the last time at which every history had its database's newest state.
     fn complete_ms(&self) -> u64 {
         let is_paused = self.shared.paused.load(Ordering::Acquire);
         match self.shared.coverage.lock().is_whole && !is_paused {
@@ -241,7 +240,7 @@ impl Writer {
         }
     }
 
-    /// Syncs all files. Returns those that were synced since the last call, and the ends of their histories or of `all`.
+    /// Syncs all files. Returns those synced since the last call, and their histories' last positions (with `all`: every history's).
     pub(super) fn take_synced(&mut self, all: bool) -> (SyncedFiles, Ends) {
         self.write_and_sync();
         let fresh = self.shared.synced_files.get_or_init(Mutex::default);
@@ -278,14 +277,14 @@ impl Writer {
         }
     }
 
-    /// Makes all recorded transactions durable, and notes that the history covers the log up to `index`.
+    /// Makes all recorded transactions durable, and records that the history covers the log up to `index`.
     pub(super) fn sync(&mut self, index: Option<u64>) {
         self.write_and_sync();
         if let Err(error) = self.ends.sync() {
             tracing::warn!(%error, "cannot note where the histories end");
         }
         if self.shared.paused.load(Ordering::Acquire) {
-            // Some of these entries were not recorded.
+            // Recording is paused, so some log entries up to `index` are missing.
             self.shared.restart_coverage(self.clock.unix_ms());
         }
         let mut coverage = self.shared.coverage.lock();
@@ -362,7 +361,7 @@ impl Writer {
         }
     }
 
-    /// Writes what waits, and notes a gap for all databases. Each must find the end of its history again.
+    /// Writes the buffered transactions, and records a gap for all databases. Each history must then be reopened.
     pub(super) fn interrupt_all(&mut self, now_ms: u64) {
         self.write_all();
         self.tails = HashMap::default();
@@ -378,11 +377,11 @@ fn sync(path: &DiskPath) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Writes the waiting transactions of a database. Returns their size on disk.
+/// Writes the buffered transactions of a database. Returns their size on disk.
 fn append(tail: &mut Tail, now_ms: u64, segment_age: Duration) -> Result<u64, ArchiveError> {
     let is_old = Duration::from_millis(now_ms.saturating_sub(tail.end.began_ms())) > segment_age;
     if tail.end.bytes() >= SEGMENT_BYTES_MAX || is_old {
-        // After a loss of power, only the last segment is checked.
+        // Sync before rotating: after a power loss, only the last segment is checked for torn writes.
         let path = tail.end.path();
         sync(path).map_err(|error| failed("sync", path, error))?;
         tail.end = tail.end.clone().rotate()?;

@@ -14,7 +14,7 @@ const HEADER_BYTES: usize = 8;
 /// Some bytes of a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Piece {
-    /// The file, below the folder of the history.
+    /// The file's path, relative to the archive's folder.
     pub(crate) file: String,
     pub(crate) from: u64,
     pub(crate) bytes: Bytes,
@@ -41,7 +41,7 @@ impl Batch {
         self.0.len()
     }
 
-    /// Adds a piece. Names and pieces are short.
+    /// Appends a piece. Panics unless its name's length fits a `u16` and its size a `u32`.
     pub(crate) fn push(&mut self, Piece { file, from, bytes }: &Piece) {
         let to = &mut self.0;
         to.put_u16_le(file.len().try_into().expect("a UUID and a position"));
@@ -78,7 +78,7 @@ pub(crate) fn read(mut from: Bytes) -> Result<Vec<Piece>, String> {
     pieces(from).ok_or_else(|| "it ends within a piece".to_owned())
 }
 
-/// Reads the pieces of a batch whose CRC does not fit. Any byte of them may be wrong.
+/// Reads the pieces of a batch whose CRC does not match. Any byte of them may be wrong.
 pub(crate) fn read_damaged(from: &Bytes) -> Option<Vec<Piece>> {
     let end = from
         .len()

@@ -18,9 +18,9 @@ use super::http_client::Authorities;
 
 /// The client retries by itself at most this long. Its callers retry too, and log that they do.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
-/// The variable that names a file of authorities. `object_store` does not know it.
+/// The variable that names a file of CA certificates. `object_store` does not support it.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
-/// Pairs of names that `object_store` keeps apart, though they set the same thing.
+/// Pairs of keys that `object_store` treats as distinct, though they configure the same thing.
 const SYNONYMS: [[Key; 2]; 2] = [
     [Key::Endpoint, Key::S3Endpoint],
     [Key::Region, Key::DefaultRegion],
@@ -40,14 +40,14 @@ pub(super) fn variables() -> Variables {
 /// The clients of one bucket.
 pub(super) struct Bucket {
     pub(super) client: Arc<dyn ObjectStore>,
-    /// Sends a checksum with each upload. Some stores demand that, and others reject it.
+    /// A client that sends a checksum with each upload. Some stores require one, and others reject it.
     pub(super) checksummed: Arc<dyn ObjectStore>,
     /// `None`: the bucket is at AWS.
     pub(super) endpoint: Option<String>,
 }
 
 impl Bucket {
-    /// Sends no request. The error says which setting is wrong.
+    /// Creates the clients, without sending a request. The error names the invalid setting.
     pub(super) fn open(
         name: &str,
         variables: &Variables,
@@ -57,7 +57,7 @@ impl Bucket {
         let own = jurisdiction.map(|name| own_variables(variables, name));
         let own = own.unwrap_or_default();
         let settings = settings(variables, &own);
-        // Without keys the crate would ask the cloud's metadata address, which may be anybody's outside that cloud.
+        // Require keys: without them `object_store` queries the cloud metadata address, which is untrusted outside that cloud.
         for key in [Key::AccessKeyId, Key::SecretAccessKey] {
             if !settings.contains_key(&key) {
                 let name = key.as_ref().to_ascii_uppercase();
@@ -104,7 +104,7 @@ impl Bucket {
     }
 }
 
-/// The variables of a jurisdiction, without its name at their end.
+/// Returns the variables with a jurisdiction's suffix, such as `_EU`, with the suffix removed.
 fn own_variables(all: &Variables, jurisdiction: &str) -> Variables {
     let end = format!("_{}", jurisdiction.to_ascii_uppercase().replace('-', "_"));
     let own = all.iter().filter_map(|(name, value)| {
@@ -114,7 +114,7 @@ fn own_variables(all: &Variables, jurisdiction: &str) -> Variables {
     own.collect()
 }
 
-/// The settings of a store that has its `own` variables beside the general ones.
+/// Merges the `general` variables with a store's `own`, which take precedence.
 fn settings(general: &Variables, own: &Variables) -> HashMap<Key, String> {
     let parse = |variables: &Variables| -> HashMap<Key, String> {
         // Unknown names are for other programs.
@@ -139,7 +139,7 @@ fn settings(general: &Variables, own: &Variables) -> HashMap<Key, String> {
     settings
 }
 
-/// The endpoint that the settings name, if it is one that the client can use.
+/// Returns the configured endpoint, if any. Fails if the client cannot use it.
 fn endpoint(settings: &HashMap<Key, String>) -> Result<Option<String>, String> {
     let endpoint = settings.get(&Key::S3Endpoint);
     let Some(endpoint) = endpoint.or_else(|| settings.get(&Key::Endpoint)) else {
@@ -166,7 +166,7 @@ fn endpoint(settings: &HashMap<Key, String>) -> Result<Option<String>, String> {
 mod tests {
     use super::*;
 
-    /// At stake: rows or keys of a jurisdiction go to the general store.
+    /// A jurisdiction's data and credentials must not be sent to the general store.
     #[test]
     fn setting_of_a_jurisdiction_wins_under_every_name() {
         for (variables, expected) in [

@@ -1,7 +1,7 @@
 //! Keeps two cells from sharing a prefix. A recovery reads all backups below a prefix as those of one cell.
 //!
-//! Each cell but the home writes its number into its stores before its first upload. Backups without a number are the home's,
-//! so a cluster of one cell writes and reads nothing here.
+//! Each cell but the home cell writes its number into its stores before its first upload. Backups without a number belong to the home
+//! cell, so a cluster of one cell writes and reads nothing here.
 
 use futures_util::{FutureExt, StreamExt};
 use object_store::ObjectStoreExt;
@@ -35,7 +35,7 @@ impl BackupStore {
         Ok(())
     }
 
-    /// Fails if one of the stores has backups of the home. A new cell can ask this before it has a number.
+    /// Fails if one of the stores has backups of the home cell. A new cell can call this before it has a number.
     pub(super) async fn check_not_of_home(&self) -> Result<(), BackupError> {
         for store in self.all() {
             let home = CellId::HOME.to_string();
@@ -52,7 +52,7 @@ impl BackupStore {
     }
 
     async fn owner(&self) -> Result<Option<String>, BackupError> {
-        // This comes first, because another voter may write the number and begin its backup meanwhile.
+        // List backups before reading the cell number, because another voter may write the number and begin its backup meanwhile.
         let has_backup = self.has_backup().await?;
         let path = self.root.clone().join(CELL);
         let read = async {
@@ -67,7 +67,7 @@ impl BackupStore {
         })
     }
 
-    /// Backups below a longer prefix do not count.
+    /// Whether a backup exists directly under this store's prefix. Backups under a longer prefix do not count.
     async fn has_backup(&self) -> Result<bool, BackupError> {
         let mut listed = self.client.list(Some(&self.root));
         loop {

@@ -1,7 +1,6 @@
 //! Downloads a backup into a folder of histories, which `tidemark recover` then reads.
 //!
-//! The times of objects decide nothing, because they change when a backup is moved. The caller compares backups by the
-//! positions in them.
+//! The objects' timestamps are ignored, because they change when a backup is moved. The caller compares backups by the positions in them.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::iter::{once, repeat_with};
@@ -27,12 +26,12 @@ use crate::archive::remove_if_present;
 
 /// This many objects are downloaded at a time.
 pub(super) const AT_ONCE: usize = 8;
-/// An object is retried this often, the first time without a pause. A download of hours meets passing failures.
+/// The retry limit for an object; the first retry is immediate. A download that takes hours will hit transient errors.
 const RETRIES_MAX: usize = 6;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
 
-/// Fills the bytes that a backup lacks. Zeros would pass for an end that a crash has torn.
+/// The filler for bytes that a backup lacks. Zeros would be mistaken for a torn write.
 const FILLER: [u8; 4096] = [0xff; 4096];
 
 /// The download of one backup into a folder.
@@ -40,12 +39,12 @@ const FILLER: [u8; 4096] = [0xff; 4096];
 pub struct Download {
     backup: Arc<ObjectReader>,
     folder: DiskPath,
-    /// For each file, these are the ranges in the store, and those that came in batches and are in the folder already.
+    /// For each file, its byte ranges in the store, and those already written to the folder from batches.
     files: BTreeMap<String, Ranges>,
     /// Jurisdictions whose databases are in stores that are not given.
     elsewhere: Vec<String>,
     batches: Batches,
-    /// The names of the objects that say how far the histories go.
+    /// The names of the objects that list each history's last position.
     ends: Vec<String>,
 }
 
@@ -56,7 +55,7 @@ pub struct FoundBackup {
     pub name: String,
     /// The newest epoch in the names of the catalogue's files.
     pub epoch: Epoch,
-    /// The error says which key the backup needs.
+    /// The download, or an error that names the missing encryption key.
     pub fetch: Result<Download, BackupError>,
 }
 
@@ -64,8 +63,8 @@ pub struct FoundBackup {
 #[derive(Debug)]
 pub(super) struct ObjectReader {
     store: BackupStore,
-    /// First tries share this lock. A retry holds it exclusively, because the link may be too slow for [`AT_ONCE`] objects.
-    /// The value turns true when an object has used up its retries; no other object is retried then.
+    /// First attempts share this lock. A retry takes it exclusively, because the network may be too slow for [`AT_ONCE`] objects. The
+    /// flag is set when an object has used up its retries; no other object is retried after that.
     link: RwLock<bool>,
 }
 
@@ -101,21 +100,20 @@ impl ObjectReader {
 
 #[derive(Clone, Debug, Default)]
 struct Ranges {
-    /// Each range has the name of its object.
+    /// The byte ranges in the store, each with the name of its object.
     remote: Vec<(Range<u64>, String)>,
     local: Vec<Range<u64>>,
 }
 
-/// What the listing says of one backup.
+/// The objects of one backup, from the store's listing.
 #[derive(Debug, Default)]
 struct Listed {
-    /// This is the newest epoch of the catalogue. A recovered cluster has a later one than its predecessor.
+    /// The newest epoch of the catalogue. A recovered cluster has a later one than its predecessor.
     epoch: u32,
     files: BTreeMap<String, Ranges>,
     batches: Vec<String>,
     ends: Vec<String>,
-    /// These jurisdictions have a store of their own. Those in `found` have objects of this backup in the stores that were
-    /// given.
+    /// The jurisdictions that have a store of their own. Those also in `found` have objects of this backup in the given stores.
     elsewhere: BTreeSet<String>,
     found: BTreeSet<String>,
 }
@@ -131,11 +129,11 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, Listed)>, Back
             || name.starts_with(ELSEWHERE);
         let (backup, name) = match name.split_once('/') {
             Some((backup, name)) if !is_inside => (backup, name),
-            // The URL names one backup.
+            // The store's URL points at a single backup, so the object's name has no backup prefix.
             _ => ("", name),
         };
         let listed = backups.entry(backup.to_owned()).or_default();
-        // This is the name relative to the backup.
+        // The object's name relative to the backup, with its jurisdiction prefix.
         let full = format!("{}{name}", name_prefix(jurisdiction));
         if let Some((file, range)) = part_of(name) {
             if database_of(file) == Some(LocalId::CATALOGUE) {
@@ -255,16 +253,16 @@ impl Download {
 
     /// The batches that are damaged or missing.
     pub fn gaps(&self) -> Vec<BatchGap> {
-        // The batches of all stores are numbered together.
+        // All stores share one batch numbering, so a missing number shows a loss only if every store was given.
         self.batches.gaps(self.elsewhere.is_empty())
     }
 
-    /// Downloads how far the histories should go. Also returns a sentence for each of these objects that is damaged.
+    /// Downloads the expected last position of each history. Also returns a message for each corrupt `ends` object.
     pub async fn ends(&self) -> Result<(Ends, Vec<String>), BackupError> {
         ends::read(&self.backup, self.ends.clone()).await
     }
 
-    /// When the newest transaction in a sound batch was committed, in milliseconds since 1970.
+    /// When the newest transaction in a valid batch was committed, in milliseconds since 1970.
     pub fn newest_ms(&self) -> u64 {
         self.batches.newest_ms()
     }
@@ -307,7 +305,7 @@ impl Download {
         Ok(())
     }
 
-    /// Downloads the history of a database. Returns what is missing of it, which is nothing unless the backup is damaged.
+    /// Downloads the history of a database. Returns a message for each missing part; an intact backup has none.
     pub async fn database(&self, database: LocalId) -> Result<Vec<String>, BackupError> {
         let mut lacking = Vec::new();
         for (file, ranges) in self.files_of(database) {
@@ -316,7 +314,7 @@ impl Download {
         Ok(lacking)
     }
 
-    /// Gets only the last segment of a database, which tells how far the backup goes. Returns its path, if there is one.
+    /// Downloads only the last segment of a database, which has the backup's last position. Returns its path, if there is one.
     pub async fn last_segment(&self, database: LocalId) -> Result<Option<DiskPath>, BackupError> {
         let mut files = self.files_of(database).into_iter();
         let Some((file, ranges)) = files.rfind(|(file, _)| !is_image(file)) else {
@@ -335,7 +333,7 @@ impl Download {
             .collect()
     }
 
-    /// Gets one file. Returns what is missing of it.
+    /// Downloads one file. Returns a message for each missing part.
     async fn file(&self, file: &str, ranges: &Ranges) -> Result<Vec<String>, BackupError> {
         let path = self.folder.join(file);
         let remote = ranges.remote.iter().map(|(range, _)| range);
@@ -381,7 +379,7 @@ impl Download {
     }
 }
 
-/// Marks bytes that the backup lacks. What follows them may still help another source.
+/// Writes filler over a range that the backup lacks. The data after it may still be usable together with another source.
 fn fill(path: &DiskPath, hole: Range<u64>) -> Result<(), BackupError> {
     let end = hole.end.min(hole.start.saturating_add(OBJECT_BYTES_MAX));
     for from in (hole.start..end).step_by(FILLER.len()) {

@@ -4,9 +4,9 @@
 //! Little-endian: magic `TMHE`, version `u16`, flags `u16` (0), a salt of 32 random bytes, the content encrypted with
 //! AES-256-GCM, its tag of 16 bytes.
 //!
-//! - Each object has a key of its own, derived with HKDF-SHA-256 from the operator's key and the salt. That key encrypts once,
-//!   so its nonce is zero. The salt is drawn anew for each try to create an object.
-//! - The associated data is the object's name in the store, the name of the backup included: an object does not open under the
+//! - Each object has a key of its own, derived with HKDF-SHA-256 from the operator's key and the salt. That key encrypts once, so its
+//!   nonce is zero. A new salt is generated for each attempt to create an object.
+//! - The associated data is the object's name in the store, the name of the backup included: an object does not decrypt under the
 //!   name of another one.
 //! - The last part of an object's name ends with the name of the key, so a list of the objects says which keys they need.
 
@@ -25,7 +25,7 @@ const MAGIC: [u8; 4] = *b"TMHE";
 const VERSION: u16 = 1;
 const SALT_BYTES: usize = 32;
 const HEADER_BYTES: usize = 8 + SALT_BYTES;
-/// The bytes of a key.
+/// The length of a key.
 const KEY_BYTES: usize = 32;
 /// The HKDF context for the key of an object.
 const OBJECT: &[u8] = b"tidemark: object of a copy";
@@ -44,7 +44,7 @@ struct Key {
 }
 
 impl EncryptionKeys {
-    /// The keys of a file: 64 hexadecimal digits a line. Lines that are empty or start with `#` do not count.
+    /// Reads a key file, with 64 hexadecimal digits a line. Empty lines and lines that start with `#` are ignored.
     #[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
     pub(super) fn read(path: &Path) -> Result<Self, BackupError> {
         let text = tidemark_host::credential_text(&std::fs::read(path).map_err(io("read", path))?);
@@ -54,7 +54,7 @@ impl EncryptionKeys {
         })
     }
 
-    /// The error says what is wrong, and reveals nothing of the keys.
+    /// Parses the text of a key file. The error reveals nothing of the keys.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         Ok(Self(parse_keys(text)?.into_iter().map(Key::new).collect()))
     }
@@ -88,7 +88,7 @@ impl EncryptionKeys {
         to.into()
     }
 
-    /// Decrypts an object, by the key of this name. The error says what is wrong.
+    /// Decrypts the object `name` with the key named `key`.
     pub(super) fn decrypt(&self, key: &str, name: &str, encrypted: Bytes) -> Result<Bytes, String> {
         let key = self.0.iter().find(|known| known.name == key);
         let key = key.ok_or("its key is not given")?;
@@ -134,7 +134,7 @@ impl Key {
     }
 }
 
-/// The nonce of a key that encrypts once.
+/// Returns the all-zero nonce. That is safe because each derived key encrypts only once.
 fn zero_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
@@ -156,7 +156,7 @@ mod tests {
         let encrypted = old.encrypt("copy/a", b"content");
         let again = old.encrypt("copy/a", b"content");
         assert_ne!(encrypted, again, "drawn anew");
-        // The key was changed since, and the old one kept.
+        // Rotate the key, and keep the old one for decryption.
         let both = keys(&format!("# new\n{second}\n\n{first}\n"));
         let opened = both.decrypt(old.name(), "copy/a", encrypted.clone());
         assert_eq!(opened.unwrap(), "content");

@@ -1,7 +1,7 @@
-//! The objects that say how far the histories in a backup go ([`Ends`]).
+//! The `ends` objects, which list the last position of each history in a backup ([`Ends`]).
 //!
-//! Each round of the uploader ends with one for the databases that it has uploaded, and each pass with one for all. They lie
-//! apart from the batches, so a backup that has lost its last batch still says what was in it.
+//! The uploader writes one after each round, for the databases that it uploaded, and one for all databases after each full pass. They
+//! are separate from the batches, so the loss of the last batch can be detected.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_archive::Ends;
@@ -10,22 +10,22 @@ use super::BackupError;
 use super::download::{AT_ONCE, ObjectReader};
 use super::object_names::{ENDS, split_jurisdiction};
 
-/// The name of an object that lists all databases has this after its number.
+/// The name suffix of an `ends` object that lists all databases.
 const ALL: &str = "-all";
 
-/// Returns the name of an object. The names of a run sort by `number`.
+/// Returns the name of an `ends` object. Within one run of the uploader, names sort by `number`.
 pub(super) fn name(run: &str, number: u64, ends: &Ends) -> String {
     let all = if ends.is_whole { ALL } else { "" };
     format!("{ENDS}{run}-{number:08x}{all}")
 }
 
-/// Reads the newest list of all databases among these objects, and the changes after it. Also returns a sentence for each
-/// object that is damaged.
+/// Reads the newest list of all databases among these objects, and the changes after it. Also returns a message for each object that
+/// is damaged.
 pub(super) async fn read(
     backup: &ObjectReader,
     mut names: Vec<String>,
 ) -> Result<(Ends, Vec<String>), BackupError> {
-    // The first store has the ends of all databases. Those in a jurisdiction's store serve when it is read alone.
+    // Use only the main store's lists, which cover all databases. A jurisdiction's lists are for reading its store alone.
     names.retain(|name| split_jurisdiction(name).0.is_none());
     names.sort_unstable();
     let first = names.iter().rposition(|name| name.contains(ALL));

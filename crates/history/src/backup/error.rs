@@ -14,10 +14,10 @@ pub enum BackupError {
     Url {
         /// The URL as it was given.
         url: String,
-        /// What is wrong with it.
+        /// What is wrong with the URL.
         reason: String,
     },
-    /// The store refuses, and will do so until the operator acts.
+    /// The store rejects the request, and will keep doing so until the operator acts.
     #[error("cannot {doing} '{name}' in {store}: {because}")]
     Refused {
         /// The action that failed.
@@ -26,7 +26,7 @@ pub enum BackupError {
         name: String,
         /// The URL of the store, with its endpoint.
         store: String,
-        /// The answer, and what to do.
+        /// The store's response, and advice for the operator.
         because: Box<Refusal>,
     },
     /// The store failed, or was not reached.
@@ -69,15 +69,15 @@ pub enum BackupError {
     OtherCell {
         /// The address of the store.
         store: String,
-        /// The number of that cell.
+        /// The number of the other cell.
         cell: String,
     },
-    /// An object does not hold what it should.
+    /// An object is corrupt.
     #[error("'{name}' in the store is damaged: {reason}")]
     Damaged {
         /// The name of the object.
         name: String,
-        /// What is wrong with it.
+        /// What is wrong with the object.
         reason: String,
     },
     /// A file of keys cannot be used.
@@ -85,7 +85,7 @@ pub enum BackupError {
     KeyFile {
         /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         reason: String,
     },
     /// The backup was encrypted with a key that is not given.
@@ -93,9 +93,9 @@ pub enum BackupError {
     Key {
         /// The store or backup that needs the key.
         store: String,
-        /// The names of its keys.
+        /// The names of the required keys.
         needed: String,
-        /// What is given instead.
+        /// A description of the keys that were given.
         given: String,
     },
     /// The store has no backup.
@@ -104,7 +104,7 @@ pub enum BackupError {
         /// The address of the store.
         store: String,
     },
-    /// A local file failed.
+    /// An operation on a local file failed.
     #[error("cannot {doing} {path}", path = path.display())]
     Io {
         /// The action that failed.
@@ -145,7 +145,7 @@ impl BackupError {
         if let Self::Refused { because, .. } = self {
             return Some(because.reason);
         }
-        // This is the client's own answer under AWS_CONDITIONAL_PUT=disabled.
+        // With AWS_CONDITIONAL_PUT=disabled, `object_store` itself returns `NotImplemented`.
         let is_disabled = matches!(
             self,
             Self::Store {
@@ -156,7 +156,7 @@ impl BackupError {
         is_disabled.then_some(Reason::NotImplemented)
     }
 
-    /// Whether an object of this name exists.
+    /// Whether the request failed because the object already exists.
     pub(super) fn already_exists(&self) -> bool {
         let Self::Store { because, .. } = self else {
             return false;

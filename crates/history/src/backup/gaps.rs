@@ -1,10 +1,11 @@
 //! Finds the batches of a backup that are damaged or missing, and what they may have held.
 //!
-//! A batch has the newest bytes of any number of databases. If it held the last write of one, nothing else in the backup shows
-//! that this write is gone. So a lost batch puts every database in doubt, except where something later makes up for it:
+//! A batch has the newest bytes of any number of databases. If it held the last write of one, nothing else in the backup shows that
+//! this write is gone. So a lost batch puts every database in doubt, except in two cases:
 //!
 //! - a later batch has bytes of the database, so its files show what they lack;
-//! - a later run of the uploader has finished a pass, which uploads everything again. Each pass ends with a batch that has `reach`.
+//! - a later run of the uploader has finished a pass, which uploads everything again. Each pass ends with a batch that has the
+//!   coverage file `reach`.
 //!
 //! A run numbers its batches without gaps, and removes the oldest first. So only a batch between two others is known to be missing.
 
@@ -21,29 +22,29 @@ use super::object_names::{BATCHES, COVERAGE_FILE, database_of, is_image, split_j
 /// A batch that is damaged, or several in a row that are missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchGap {
-    /// Says which batch, and what is wrong with it.
+    /// A message that names the batch and its problem.
     pub text: String,
-    /// It held nothing that was committed after this time, in milliseconds since 1970. `None`: that is not known.
+    /// An upper bound for the commit times in the lost batches, in milliseconds since 1970, if known.
     pub until_ms: Option<u64>,
-    /// The databases that later batches have bytes of.
+    /// The databases that have data in later batches.
     pub continued: BTreeSet<LocalId>,
 }
 
-/// What was read of the batches of one backup, by run and number.
+/// A summary of each batch of one backup, by uploader run and batch number.
 #[derive(Debug, Default)]
 pub(super) struct Batches(BTreeMap<(String, u64), Seen>);
 
 #[derive(Debug)]
 struct Seen {
     damage: Option<String>,
-    /// When its newest transaction was committed. Zero if it has none; `None` if that cannot be told.
+    /// The commit time of the batch's newest transaction. Zero if it has none; `None` if unknown.
     newest_ms: Option<u64>,
     databases: BTreeSet<LocalId>,
     has_coverage: bool,
 }
 
 impl Batches {
-    /// Notes a batch, or why the store did not return it. Returns its pieces, or none if it is damaged.
+    /// Decodes and records a batch, or records its download error. Returns its pieces, or none if it is damaged.
     pub(super) fn read(&mut self, name: &str, content: Result<Bytes, String>) -> Vec<Piece> {
         let (pieces, damage, newest_ms) = match content.clone().and_then(batch::read) {
             Ok(pieces) => {
@@ -71,18 +72,18 @@ impl Batches {
         pieces
     }
 
-    /// When the newest transaction in a sound batch was committed.
+    /// When the newest transaction in a valid batch was committed.
     pub(super) fn newest_ms(&self) -> u64 {
         let sound = self.0.values().filter(|seen| seen.damage.is_none());
         sound.filter_map(|seen| seen.newest_ms).max().unwrap_or(0)
     }
 
-    /// Returns the gaps that no later batch makes up for. Missing numbers count only if `has_all_stores`.
+    /// Returns the lost batches whose data no later run uploaded again. Missing numbers count only if `has_all_stores`.
     pub(super) fn gaps(&self, has_all_stores: bool) -> Vec<BatchGap> {
         let passed = self.0.iter().rfind(|(_, seen)| seen.has_coverage);
         let passed = passed.map(|((run, _), _)| run);
         let mut gaps = Vec::new();
-        // From the newest to the oldest.
+        // Walk the batches from the newest to the oldest.
         let (mut continued, mut later_ms) = (BTreeSet::new(), None);
         let mut later: Option<&(String, u64)> = None;
         for (key @ (run, number), seen) in self.0.iter().rev() {
@@ -108,7 +109,7 @@ impl Batches {
                 add(text, later_ms);
             }
             match &seen.damage {
-                // It had no transaction.
+                // The damaged batch had no transaction, so nothing is lost.
                 Some(_) if seen.newest_ms == Some(0) => {}
                 Some(damage) => add(damage.clone(), seen.newest_ms.or(later_ms)),
                 None => {
@@ -121,7 +122,7 @@ impl Batches {
     }
 }
 
-/// The run of the uploader that wrote a batch, and its number there. Runs sort by age.
+/// Parses a batch's name into the uploader run that wrote it and its number in that run. Runs sort by age.
 fn run_and_number(name: &str) -> (String, u64) {
     let (_, name) = split_jurisdiction(name);
     let name = name.strip_prefix(BATCHES).unwrap_or(name);
@@ -131,7 +132,7 @@ fn run_and_number(name: &str) -> (String, u64) {
     (run.to_owned(), number.into())
 }
 
-/// When the newest transaction in a piece was committed, or zero. `None`: the piece is not made of sound headers and their bodies.
+/// When the newest transaction in a piece was committed, or zero. `None`: the piece does not parse as complete blocks.
 fn newest_ms(Piece { file, from, bytes }: &Piece) -> Option<u64> {
     if file == COVERAGE_FILE {
         return Some(0);
@@ -165,7 +166,7 @@ mod tests {
         batch.finish()
     }
 
-    /// At stake: the last write of a database is gone with a batch, and the backup looks complete.
+    /// A backup must not look complete after losing the batch with a database's last write.
     #[test]
     fn lost_batch_is_a_gap_until_a_later_run_has_uploaded_everything() {
         let database = LocalId::from_bytes([1; 16]);

@@ -1,7 +1,7 @@
 //! The HTTP client of a bucket. It is `object_store`'s own, with all its options, and adds two things:
 //!
-//! - It trusts the authorities in some files beside the system's, and follows changes of these files.
-//! - It turns an answer that refuses into a [`Refusal`]. The errors of `object_store` do not show the status.
+//! - It trusts the CA certificates in the configured files as well as the system's, and reloads these files when they change.
+//! - It turns a permanent error response into a [`Refusal`]. The errors of `object_store` do not show the status.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ use super::refusal::Refusal;
 /// The longest error document that is read.
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
-/// Files of authorities in PEM, with what they contained at the start.
+/// PEM files of CA certificates, with their content at startup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Authorities {
     paths: Vec<PathBuf>,
@@ -29,7 +29,7 @@ pub(super) struct Authorities {
 }
 
 impl Authorities {
-    /// Adds the file that this setting names. The error says what is wrong with it.
+    /// Adds a file of CA certificates. `setting` is the name of its option, for the error message.
     #[allow(
         clippy::disallowed_methods,
         reason = "certificates are not on the node's disk"
@@ -59,7 +59,7 @@ impl HttpConnector for Authorities {
 struct Https {
     options: ClientOptions,
     paths: Vec<PathBuf>,
-    /// What the files contained when they were last read, and the client of their last usable content.
+    /// The content of the CA files at their last read, and the client built from their last valid content.
     current: Mutex<(Content, HttpClient)>,
 }
 
@@ -85,7 +85,7 @@ impl HttpService for Https {
 }
 
 impl Https {
-    /// The client that trusts what the files contain now. While they are unusable, it is the former one.
+    /// Returns a client that trusts the current CA files. While they are unusable, returns the previous client.
     #[allow(
         clippy::disallowed_methods,
         reason = "certificates are not on the node's disk"
@@ -117,7 +117,7 @@ fn client(options: &ClientOptions, files: &Content) -> object_store::Result<Http
         }
     }
     let connector = ReqwestConnector::default();
-    // The first try fails on a system without authorities. An http:// store needs none.
+    // Retry without system certificates, which some systems lack. An http:// store needs none.
     connector
         .connect(&options)
         .or_else(|_| connector.connect(&options.with_no_system_certificates(true)))

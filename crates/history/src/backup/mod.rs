@@ -11,12 +11,11 @@
 //! | `complete` | says that the first upload of every database has ended |
 //! | `elsewhere/<jurisdiction>` | says that databases of this jurisdiction are in a store of its own |
 //!
-//! - `uploader` writes the objects. It creates them and never overwrites one; [`BackupStore::check`] tests that the store
-//!   agrees.
-//! - `bucket` and `http_client` make the client of an S3 store. `refusal` distinguishes its refusals from passing failures.
+//! - `uploader` writes the objects. It creates them and never overwrites one; [`BackupStore::check`] tests that the store enforces that.
+//! - `bucket` and `http_client` make the client of an S3 store. `refusal` distinguishes its refusals from transient errors.
 //! - `claim` keeps two cells from sharing a prefix.
-//! - `download` rebuilds the files, for `tidemark recover`. `gaps` finds the batches that are damaged or missing.
-//!   `ends` reads how far the histories should go.
+//! - `download` rebuilds the files, for `tidemark recover`. `gaps` finds the batches that are damaged or missing. `ends` reads each
+//!   history's expected last position.
 //! - `restore_test` regularly restores databases from the backup, and compares their checksums.
 //! - `encryption` encrypts the objects, if there is a key. An encrypted object is named `<object>.<key>`, and `keys/<key>`
 //!   in the store says that this key was used.
@@ -56,11 +55,11 @@ use crate::{Archive, Databases};
 /// One request may take this long. For 8 MiB that is 140 KB a second.
 const OBJECT_WAIT: Duration = Duration::from_secs(60);
 
-/// Decides whether a node may start with this store for its backup. The outer error is one of the local folder.
+/// Decides whether a node may start with this store for its backup. The outer error is an I/O error of the local folder.
 ///
-/// A store that refuses stops the first start with it: the operator has just named it, and is there to correct it. It does not
-/// stop a later start, or an expired key would take down each voter that restarts, and in the end the cell. The uploader reports
-/// the refusal then. Only a missing encryption key always stops a start, as that is a mistake in the node's own files.
+/// If the store rejects requests, the first start with it fails: the operator has just configured it, and can correct it. Later
+/// starts succeed and the uploader reports the error, or expired credentials would take down each voter that restarts, and eventually
+/// the cell. Only a missing encryption key always fails a start, as that is a mistake in the node's own files.
 #[inline(never)]
 pub fn admit<'a>(
     archive: &'a Archive,
@@ -72,7 +71,7 @@ pub fn admit<'a>(
         Ok(match store.admit(archive.random_bytes()).await {
             Err(error) if !has_run || matches!(error, BackupError::Key { .. }) => Err(error),
             Ok(()) | Err(_) => {
-                // A full disk must not stop a start either. The next start then judges by the former note.
+                // A full disk must not fail the start either. The next start then uses the previously recorded stores.
                 if let Err(error) = archive.note_stores(&stores) {
                     tracing::warn!(%error, "cannot note where the history is copied to");
                 }
@@ -82,8 +81,7 @@ pub fn admit<'a>(
     })
 }
 
-/// Fails if the voter of a new cell was given the store of the home. A store that does not answer passes: the uploader asks
-/// it again.
+/// Fails if a new cell's voter was given the home cell's store. An unreachable store passes: the uploader checks it again.
 #[inline(never)]
 pub fn admit_new_cell(store: &BackupStore) -> BoxFuture<'_, Result<(), BackupError>> {
     Box::pin(async move {

@@ -8,13 +8,13 @@ use tidemark_protocol::LocalId;
 const FILES: &str = "files/";
 /// The prefix of batches.
 pub(super) const BATCHES: &str = "log/";
-/// The prefix of objects that say how far the histories go.
+/// The prefix of objects that list each history's last position.
 pub(super) const ENDS: &str = "ends/";
 /// The prefix of markers which say that a jurisdiction has a store of its own.
 pub(super) const ELSEWHERE: &str = "elsewhere/";
 /// This prefix and the name of a jurisdiction stand for that jurisdiction's store.
 pub(super) const JURISDICTIONS: &str = "jurisdictions/";
-/// This object says that the first upload of every database has ended.
+/// This object marks that the first upload of every database has finished.
 pub(super) const COMPLETE: &str = "complete";
 /// This file says since when the history has missed no transaction.
 pub(super) const COVERAGE_FILE: &str = "reach";
@@ -79,7 +79,7 @@ pub(super) fn database_of(file: &str) -> Option<LocalId> {
     database.parse().ok().filter(|_| known)
 }
 
-/// A link counts as an image.
+/// Whether `file` is an image, or a branch's link that stands in for one.
 pub(super) fn is_image(file: &str) -> bool {
     file.ends_with(".image") || file.ends_with(".origin")
 }
@@ -129,8 +129,8 @@ pub(super) fn missing<'r>(
     missing
 }
 
-/// Returns the name `run`, with a later time if that is needed to sort it after the runs of these batches and ends. Readers order
-/// runs by their names, and the clock may have been set back.
+/// Returns the uploader's run name `run`, with its timestamp raised if necessary to sort after the runs of the `stored` objects.
+/// Readers order runs by name, and the clock may have been set back.
 pub(super) fn run_after<'a>(run: &str, stored: impl Iterator<Item = &'a str>) -> String {
     let time_of = |name: &str| {
         let (time, _) = name.rsplit('/').next()?.split_once('-')?;

@@ -1,4 +1,4 @@
-//! Distinguishes a store that refuses a request from one that fails for the moment, and says what the operator can do.
+//! Distinguishes a store's permanent errors (refusals) from transient ones, and adds advice for the operator.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -12,7 +12,7 @@ const MESSAGE_CHARS_MAX: usize = 200;
 const RIGHTS: &str = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and the rights of that key: a voter needs \
     s3:ListBucket, s3:PutObject and s3:GetObject, and s3:DeleteObject to remove old objects";
 
-/// An answer that stays the same until the operator changes a setting or a right.
+/// An error from the store that persists until the operator changes a setting or a permission.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{answer}. {advice}")]
 pub struct Refusal {
@@ -21,24 +21,24 @@ pub struct Refusal {
     pub(super) reason: Reason,
 }
 
-/// Why a store refuses, as far as the backup can adapt to it.
+/// The kind of a refusal. The backup can work around some kinds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reason {
     /// The store does not implement a part of the request, such as its condition.
     NotImplemented,
-    /// The store wants a checksum with each upload, as AWS does under object lock.
+    /// The store requires a checksum with each upload, as AWS does under object lock.
     NoChecksum,
     /// Only the operator can help.
     Other,
 }
 
 impl Refusal {
-    /// Whether an answer with this status can be a refusal. Its body decides.
+    /// Whether a response with this status may be a permanent error, depending on its body.
     pub(super) fn is_possible(status: StatusCode) -> bool {
         matches!(status.as_u16(), 301 | 400 | 401 | 403..=405 | 501)
     }
 
-    /// The refusal in an answer of an S3 store, if it is one. `reads_object`: the request was for an object that may be missing.
+    /// Parses an S3 response as a permanent error, if it is one. `reads_object`: the request was for an object that may be missing.
     pub(super) fn of_answer(status: StatusCode, body: &str, reads_object: bool) -> Option<Self> {
         let (code, message) = (element(body, "Code"), element(body, "Message"));
         let (reason, advice) = match (status.as_u16(), code) {

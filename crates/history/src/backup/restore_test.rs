@@ -8,8 +8,8 @@
 //!
 //! Every round tests the catalogue, then the databases that failed their last test, then those that have waited longest.
 //!
-//! Stores charge for downloads, so rounds spend an [`Allowance`] that grows with time. A database that costs more than is
-//! saved stays first in line until there is enough. A round also reads the batches since the uploader's last pass. If these
+//! Stores charge for downloads, so rounds spend an [`Allowance`] that grows with time. A database that costs more than the balance
+//! stays first in the queue until the balance covers it. A round also reads the batches since the uploader's last pass. If these
 //! would take over half of the allowance, the round waits: there are few of them after the next pass.
 //!
 //! While a test fails, the uploader removes nothing from the backup ([`Archive::failed_backups`]).
@@ -28,7 +28,7 @@ use super::uploader::TaskError;
 use super::{BackupError, BackupStore, Download};
 use crate::archive::{Archive, HistoryError, disk_space};
 
-/// The first round waits this long, because a start has enough to do and its first pass may have much to upload.
+/// The delay before the first round of tests. Startup is busy, and the first upload pass may be large.
 const FIRST_WAIT: Duration = Duration::from_secs(3600);
 /// The time between two rounds.
 const ROUND_EVERY: Duration = Duration::from_secs(6 * 3600);
@@ -38,12 +38,11 @@ const AGAIN: Duration = Duration::from_secs(3600);
 const ROUND_MAX: Duration = Duration::from_secs(2 * 3600);
 /// A round tests at most this many databases.
 const DATABASES_MAX: usize = 64;
-/// At most this many bytes can be saved for one round, unless the allowance of one day is more. A larger history is not
-/// tested here.
+/// The cap on the accumulated download allowance, unless one day's allowance is more. A larger history is not tested here.
 const SAVED_BYTES_MAX: u64 = 4 << 30;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The bytes that rounds may still download.
+/// A token bucket for the bytes that restore tests may download.
 #[derive(Debug)]
 pub(super) struct Allowance {
     daily_bytes: u64,
@@ -64,7 +63,7 @@ impl Allowance {
         SAVED_BYTES_MAX.max(self.daily_bytes)
     }
 
-    /// Adds what was earned since the last call, and returns the sum.
+    /// Refills the allowance for the time since the last call, and returns the available bytes.
     fn available(&mut self) -> u64 {
         let before = std::mem::replace(&mut self.counted, Instant::now());
         let passed = self.counted - before;
@@ -114,9 +113,9 @@ impl From<HistoryError> for TestError {
     }
 }
 
-/// The local files of a history, each with the number of its bytes that are whole.
+/// The name and the valid length of each local file of a history.
 type Files = Vec<(String, u64)>;
-/// The files of a history, after those of the histories that it depends on.
+/// The files needed to restore a database: those of its ancestors' histories first, and its own last.
 type Needed = Vec<(LocalId, Files)>;
 
 /// Tests the backup until `stop`, and downloads about `daily_bytes` a day for that. With zero it tests nothing.
@@ -131,7 +130,7 @@ pub(super) async fn run(
     }
     let work = async {
         archive.backup_tests().begin(archive.now_ms());
-        // Nothing is saved at a start, so restarts add no downloads.
+        // The allowance starts at zero, so that restarts cause no extra downloads.
         let mut tester = RestoreTester::new(archive, store, Allowance::new(daily_bytes, 0));
         sleep(FIRST_WAIT).await;
         loop {
@@ -166,7 +165,7 @@ pub(super) struct RestoreTester {
     allowance: Allowance,
     /// When the backup of each database was last tested, in milliseconds since 1970.
     tested: HashMap<LocalId, u64>,
-    /// The backup of these databases failed its last test, for these reasons.
+    /// The databases whose backup failed its last test, each with the reason.
     failures: BTreeMap<String, String>,
 }
 
@@ -269,7 +268,7 @@ impl RestoreTester {
                 cost += bytes;
                 chosen.push((database, files));
             } else if available < self.allowance.bytes_max() {
-                // Smaller ones would spend what is being saved for this one.
+                // Stop here, or smaller databases would spend the allowance that is accumulating for this database.
                 break;
             }
         }

@@ -22,11 +22,11 @@ use super::object_names::{JURISDICTIONS, is_batch, key_of, split_jurisdiction};
 use super::refusal::{Reason, Refusal, WRITABLE, is_not_writable};
 use super::{BackupError, OBJECT_WAIT, blocking};
 
-/// A start waits at most this long for the store.
+/// The timeout for checking the store at startup.
 pub(super) const ADMIT_WAIT: Duration = Duration::from_secs(5);
-/// A check waits at most this long for the removal of its probe.
+/// The timeout for deleting the probe object of a store check.
 const PROBE_REMOVAL_WAIT: Duration = Duration::from_secs(1);
-/// Errors call an upload by this word.
+/// The verb for an upload in error messages.
 const CREATE: &str = "create";
 /// This folder has a marker for each key that objects of the store were encrypted with.
 const KEYS: &str = "keys";
@@ -36,11 +36,11 @@ const KEYS: &str = "keys";
 #[display("{client}/{prefix}")]
 pub struct BackupStore {
     pub(super) client: Arc<dyn ObjectStore>,
-    /// All names of objects begin with this.
+    /// The prefix of all object names.
     pub(super) prefix: Path,
-    /// This is the prefix before [`BackupStore::within`] added to it.
+    /// The prefix before [`BackupStore::within`] added to it.
     pub(super) root: Path,
-    /// This is the last part of the prefix. Encryption binds each object to it.
+    /// The last part of the prefix. Encryption binds each object to it.
     pub(super) name: String,
     pub(super) keys: Option<EncryptionKeys>,
     /// These jurisdictions have stores of their own.
@@ -52,14 +52,14 @@ pub struct BackupStore {
     pub(super) first_batch: String,
 }
 
-/// How a store takes uploads, as learned from its answers.
+/// The store's requirements for uploads, as detected from its responses.
 #[derive(Debug, Default)]
 pub(super) struct Uploads {
     /// The store does not implement `If-None-Match`.
     lacks_conditions: AtomicBool,
     /// The store demands a checksum with each upload.
     needs_checksum: AtomicBool,
-    /// This client sends checksums. A folder has none.
+    /// A client that sends checksums. `None` if the store is a local folder.
     checksummed: Option<Arc<dyn ObjectStore>>,
 }
 
@@ -67,7 +67,7 @@ pub(super) struct Uploads {
 #[derive(Debug, Default)]
 pub(super) struct Remaining {
     pub(super) count: usize,
-    /// Why the first of them stayed.
+    /// The first error of the removal.
     pub(super) error: Option<BackupError>,
 }
 
@@ -80,9 +80,9 @@ impl BackupStore {
     /// Opens the store at `file:///FOLDER` or `s3://BUCKET/PREFIX`, and those of jurisdictions. With a file of `keys`, new
     /// objects are encrypted. It sends no request yet.
     ///
-    /// The usual variables `AWS_…` give the endpoint, region and keys of a bucket. For the store of a jurisdiction,
-    /// variables that end with its name win, such as `AWS_REGION_EU`. `tls_ca` is a file of authorities that are trusted
-    /// beside those of the system and of `AWS_CA_BUNDLE`.
+    /// The usual variables `AWS_…` give the endpoint, region and keys of a bucket. For the store of a jurisdiction, variables that
+    /// end with its name win, such as `AWS_REGION_EU`. `tls_ca` is a file of CA certificates that are trusted beside those of the
+    /// system and of `AWS_CA_BUNDLE`.
     pub fn open<'a>(
         url: &std::path::Path,
         jurisdictions: impl IntoIterator<Item = (&'a str, &'a std::path::Path)>,
@@ -176,7 +176,7 @@ impl BackupStore {
         }
     }
 
-    /// Returns the folder `name` of this store and of those of jurisdictions.
+    /// Returns a handle for the subfolder `name`, in this store and in the jurisdictions' stores.
     pub(crate) fn within(&self, name: &str) -> Self {
         let jurisdictions = self.jurisdictions.iter();
         let within =
@@ -219,8 +219,8 @@ impl BackupStore {
 
     /// Checks that this node may write to this store and to those of jurisdictions.
     ///
-    /// 1. If other nodes wrote here with keys, it must have one of them. It need not have all, because keys are changed on
-    ///    one node after the other.
+    /// 1. If other nodes wrote here with encryption keys, this node must have one of them. It need not have all, because keys are
+    ///    changed on one node after the other.
     /// 2. The store must not overwrite objects. The check creates an object twice, under a new name.
     pub fn check(&self, unique: [u8; 16]) -> BoxFuture<'_, Result<(), BackupError>> {
         Box::pin(async move {
@@ -246,12 +246,12 @@ impl BackupStore {
         let probe = self.path(&name);
         self.put(&probe, Bytes::from_static(b"first")).await?;
         let again = self.put(&probe, Bytes::from_static(b"second")).await;
-        // A store that refuses this keeps a few bytes.
+        // Ignore the result: a failed deletion only leaves a tiny probe object.
         let _ = timeout(PROBE_REMOVAL_WAIT, self.client.delete(&probe)).await;
         match again {
             Ok(()) => return Err(BackupError::Overwrites { name }),
             Err(error) if error.already_exists() => {}
-            // A locked bucket may refuse to overwrite before it looks at the condition.
+            // A bucket with object lock may reject the overwrite before it evaluates `If-None-Match`.
             Err(BackupError::Refused { doing: CREATE, .. }) => {}
             Err(error) => return Err(error),
         }
@@ -265,10 +265,10 @@ impl BackupStore {
         }
     }
 
-    /// Fails if [`BackupStore::check`] finds, within the time that a start has, that no backup can be made. A store that
-    /// does not answer, or fails for the moment, passes: the uploader asks it again.
+    /// Fails if [`BackupStore::check`] finds a permanent error within the startup timeout. Timeouts and transient errors pass,
+    /// because the uploader checks the store again.
     pub(crate) async fn admit(&self, unique: [u8; 16]) -> Result<(), BackupError> {
-        // Two stores may be the same one, so each has a probe of its own.
+        // Two of the configured stores may be the same, so give each its own probe name.
         let checks = self.all().zip(0..).map(|(store, number)| {
             let unique = u128::from_be_bytes(unique).wrapping_add(number);
             timeout(ADMIT_WAIT, store.check_here(unique.to_be_bytes()))
@@ -317,9 +317,8 @@ impl BackupStore {
 
     /// Creates an object unless it exists.
     ///
-    /// A store without conditions is asked for the object first. That leaves a gap between the two requests, but only for two
-    /// writers of one name. Each history folder draws the name of its backup, so it is the only writer there, and a repeated
-    /// upload has the same content.
+    /// If the store lacks conditional writes, this checks for the object first. That is a race only for two writers of one name. Each
+    /// history folder has a random backup name, so it is the only writer there, and a repeated upload has the same content.
     pub(super) async fn put(&self, path: &Path, content: Bytes) -> Result<(), BackupError> {
         let lacks_conditions = &self.uploads.lacks_conditions;
         if !lacks_conditions.load(Ordering::Relaxed) {
@@ -364,8 +363,8 @@ impl BackupStore {
         }
     }
 
-    /// Creates an object, encrypted if there is a key. If the object exists, the answer to an earlier try was lost, and it
-    /// must have the same content.
+    /// Creates an object, encrypted if there is a key. If the object exists, the response to an earlier attempt was lost, and the
+    /// object must have the same content.
     pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
         let (store, name) = self.store_of(name);
         store.create_here(name, content).await
@@ -389,7 +388,7 @@ impl BackupStore {
                 }
                 Err(BackupError::Conflict { name })
             }
-            // A locked bucket may answer so to a repeated upload.
+            // A bucket with object lock may reject a repeated upload, so check whether the object is already there.
             Err(error @ BackupError::Refused { .. }) => match self.get_here(&name).await {
                 Ok(there) if there == content => Ok(()),
                 _ => Err(error),
@@ -458,8 +457,7 @@ impl BackupStore {
         Ok(found)
     }
 
-    /// Removes objects that are all in one store, as far as the store does so within [`OBJECT_WAIT`]. One that is gone already
-    /// counts as removed.
+    /// Removes objects that are all in one store, with a timeout of [`OBJECT_WAIT`]. A missing object counts as removed.
     pub(super) async fn remove(&self, names: &[String]) -> Remaining {
         let mut left = Remaining {
             count: names.len(),

@@ -66,7 +66,7 @@ async fn assert_backup_matches(store: &BackupStore, voter: &Voter, here: &DiskPa
     }
 }
 
-/// Downloads the backup. Returns the databases whose files do not go as far as its ends say.
+/// Downloads the backup. Returns the databases whose files stop short of their recorded end positions.
 async fn behind_their_ends(store: &BackupStore) -> Vec<LocalId> {
     let there = TempDir::new().unwrap();
     let download = Download::begin(store, there.path()).await.unwrap();

@@ -1,6 +1,6 @@
-//! Looks through a store for what it still has of erased databases.
+//! Searches a store for leftover data of erased databases.
 //!
-//! An uploader knows only what it has removed. The store may also have the backups of earlier voters, and a disk that was not mounted
+//! An uploader tracks only its own removals. The store may also have the backups of earlier voters, and a disk that was not mounted
 //! during the erasure may be back.
 
 use std::collections::BTreeSet;

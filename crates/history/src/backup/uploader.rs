@@ -3,12 +3,12 @@
 //! 1. A *pass* compares all files with the store and uploads what is missing. Then it removes what has been obsolete for a
 //!    day ([`obsolete_objects`]). There is one pass at the start, and one each day. An erasure is followed by a pass too,
 //!    which at once removes the objects of the erased databases, and all earlier batches.
-//! 2. During and between passes, the uploader sends the new bytes every few seconds. It syncs them first: the backup must
-//!    not have bytes that a power cut takes from the local files.
-//! 3. After the bytes, it uploads how far their histories go now ([`ends`]).
+//! 2. During and between passes, the uploader sends the new bytes every few seconds. It syncs them first: the backup must not have
+//!    bytes that the local files could lose in a power failure.
+//! 3. After the bytes, it uploads the new last positions of their histories ([`ends`]).
 //!
-//! When the store does not answer, the uploader waits, and the bytes wait on the local disk. Nothing waits for the uploader.
-//! If the store does not remove old objects, the next pass asks it again.
+//! When the store does not answer, the uploader waits, and the bytes wait on the local disk. Nothing waits for the uploader. If the
+//! store does not remove old objects, the next pass retries.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind;
@@ -38,21 +38,21 @@ use crate::archive::{Archive, Erased, HistoryError, SyncedFiles};
 
 /// The time between two uploads of new bytes.
 const UPLOAD_EVERY: Duration = Duration::from_secs(10);
-/// The time between two passes.
+/// The time between two passes, which compare all local files with the store.
 const PASS_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// The time between two passes while a database is not uploaded because its jurisdiction is unknown.
 const AGAIN_EVERY: Duration = Duration::from_secs(3600);
-/// The pass after an erasure waits for so many times as long as the last pass took, so that erasures share their passes.
+/// After an erasure, the next pass waits this many times the last pass's duration, so that one pass handles several erasures.
 const ERASURE_WAIT_FACTOR: u32 = 20;
-/// A longer range becomes an object of its own.
+/// The longest range of a file that goes into a batch. A longer range becomes an object of its own.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
-/// The pause after a failure of the store grows from the first value to the second.
+/// The backoff after a store error grows from `WAIT_MIN` to `WAIT_MAX`.
 const WAIT_MIN: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// An obsolete object stays this many milliseconds, because a restore may be reading it.
 const MARGIN_MS: u64 = 24 * 3600 * 1000;
 
-/// This many objects are removed together. One request to S3 takes that many.
+/// This many objects are removed together, which is the limit of one S3 request.
 const REMOVED_AT_ONCE: usize = 1000;
 
 /// Why the uploader or a round of restore tests has ended.
@@ -101,32 +101,32 @@ pub(super) struct Uploader {
     databases: Arc<dyn Databases>,
     archive: Arc<Archive>,
     store: BackupStore,
-    /// These are the uploaded lengths of the files that are new or may still grow.
+    /// The uploaded lengths of the files that are new or may still grow.
     uploaded: HashMap<LocalId, HashMap<String, u64>>,
-    /// The first pass has not reached these databases yet. It is `None` before that pass.
+    /// The databases that the first full upload pass has not reached yet. `None` before that pass begins.
     ahead: Option<HashSet<LocalId>>,
-    /// These files of such databases were synced meanwhile.
+    /// The synced files that wait until the first pass reaches their database.
     waiting: SyncedFiles,
-    /// The local files of these objects were gone at the last pass.
+    /// The objects whose local file was already gone at the last pass.
     gone: HashSet<String>,
     /// The prefix of a database's objects selects their store. It is `None` if the jurisdiction is unknown; the database is
     /// not uploaded then.
     name_prefixes: HashMap<LocalId, Option<String>>,
     /// The backup lacks writes to these databases, because their jurisdiction was unknown.
     left_out: HashSet<LocalId>,
-    /// The log has said that the databases of these jurisdictions go to the general store.
+    /// The jurisdictions without a store of their own for which a warning was already logged.
     warned: HashSet<String>,
-    /// This is the content of [`COVERAGE_FILE`] that was uploaded last.
+    /// The content of [`COVERAGE_FILE`] that was uploaded last.
     coverage: Bytes,
-    /// The names of this run's batches and ends have this in them. They sort by age, and no other run has them.
+    /// The unique name of this uploader run, used in the names of its batches and `ends` objects. Run names sort by age.
     run: String,
     batches: u64,
-    /// Counts the rounds that uploaded ends.
+    /// Counts the rounds that uploaded an `ends` object.
     rounds: u64,
     /// Counts the bytes of all batches so far.
     batch_bytes: u64,
     looked: Instant,
-    /// What the last pass knew of erasures.
+    /// The erased databases as of the start of the last pass.
     erased: Erased,
 }
 
@@ -134,7 +134,7 @@ pub(super) struct Uploader {
 #[derive(Debug, Default)]
 struct Stored {
     files: BTreeMap<String, Vec<Part>>,
-    /// The batches and the ends, each with the time at which it was written.
+    /// The names of the batches and `ends` objects, each with the time at which it was written.
     batches: Vec<(String, u64)>,
     is_complete: bool,
 }
@@ -182,7 +182,7 @@ impl Uploader {
     }
 
     async fn run(&mut self) -> Result<std::convert::Infallible, TaskError> {
-        // The store may have been unreachable when the node started.
+        // Check the store again, because it may have been unreachable when the node started.
         let mut retry = Retry::new(&self.archive);
         while let Err(error) = self.store.check(self.archive.random_bytes()).await {
             retry.wait(error).await?;
@@ -205,7 +205,7 @@ impl Uploader {
         }
     }
 
-    /// Returns the time between the last pass and the next. `is_erased` says whether the last one has removed all that it should.
+    /// Returns the time between the last pass and the next. `is_erased` means that the backup has no erasure pending.
     fn pass_after(&self, took: Duration, is_erased: bool) -> Duration {
         if self.archive.erased().version > self.erased.version {
             return AGAIN_EVERY.min(took * ERASURE_WAIT_FACTOR);
@@ -220,7 +220,7 @@ impl Uploader {
 
     /// Compares all files with the store, uploads what it lacks, and removes obsolete objects.
     pub(super) async fn pass(&mut self) -> Result<(), TaskError> {
-        // No later batch has anything of these, because their local files are gone.
+        // Read the erased databases first. Their local files are gone, so no batch written from now on has their data.
         let erased = self.archive.erased();
         self.erased = erased.clone();
         let mut stored = self.stored().await?;
@@ -233,7 +233,7 @@ impl Uploader {
             self.ahead = Some(databases.iter().copied().collect());
         }
         if !stored.is_complete {
-            // The first upload may take hours. Until it ends, a restore must see what the backup lacks.
+            // Send the last positions first: the first upload may take hours, and a restore must be able to detect missing data.
             let (written, ends) = self.archive.take_synced_files(true).await?;
             self.waiting.extend(written);
             self.send_ends(ends).await?;
@@ -245,7 +245,7 @@ impl Uploader {
         let mut here = HashSet::new();
         for database in databases {
             let Some(name_prefix) = self.name_prefix(database).await? else {
-                // The database's objects must stay in the backup.
+                // The jurisdiction is unknown. Skip the upload, but keep the database's existing objects in the backup.
                 let stored = stored.files.keys();
                 here.extend(
                     stored
@@ -257,7 +257,7 @@ impl Uploader {
             let mut files = self.archive.files_of(database).await?;
             let newest = files.iter().rfind(|(name, _)| !is_image(name));
             let newest = newest.map(|(name, _)| name.clone());
-            // The newest epoch goes first: until the backup is complete, its last state must not be one of a lost cell.
+            // Upload the newest epoch first, so that an incomplete backup does not end with a state from before a recovery.
             files.sort_by(|(a, _), (b, _)| b.split('-').next().cmp(&a.split('-').next()));
             let mut uploaded = HashMap::new();
             for (name, length) in files {
@@ -286,7 +286,7 @@ impl Uploader {
             needed.first = first_batch;
             needed.bytes = self.batch_bytes - bytes_before;
         });
-        // Upload the coverage and all ends again, because the old objects that have them will be removed.
+        // Upload the coverage file and all last positions again, because the old objects that have them will be removed.
         self.coverage = Bytes::new();
         self.upload_round(true).await?;
         if !stored.is_complete {
@@ -297,7 +297,7 @@ impl Uploader {
     }
 
     /// Removes the objects of erased databases and of cancelled moves. After a new erasure it removes the batches from before this
-    /// pass too, unless a restore test fails: then one of them may be what saves another database.
+    /// pass too, unless a restore test fails: then one of them may be needed to recover another database.
     async fn remove_erased(
         &mut self,
         stored: &mut Stored,
@@ -352,8 +352,8 @@ impl Uploader {
         }
     }
 
-    /// Removes objects that are superseded or too old. It removes none while a database fails its restore test, because an
-    /// old object may be what saves it.
+    /// Removes objects that are superseded or too old. It removes none while a database fails its restore test, because an old object
+    /// may be needed to recover it.
     async fn remove_obsolete(
         &mut self,
         stored: Stored,
@@ -412,7 +412,7 @@ impl Uploader {
         self.upload_round(false).await
     }
 
-    /// Uploads the new bytes, and then the ends of their histories or of `all`.
+    /// Uploads the new bytes, and then the last positions of their histories, or of every history if `all` is set.
     async fn upload_round(&mut self, all: bool) -> Result<(), TaskError> {
         self.looked = Instant::now();
         let now_ms = self.archive.now_ms();
@@ -433,7 +433,7 @@ impl Uploader {
                 continue;
             };
             let file = format!("{database}/{name}");
-            // A restore tells the newer cluster by the names of the catalogue's objects.
+            // A new catalogue file gets its own object: a restore finds the newest cluster by the epoch in these objects' names.
             let goes_alone = database == LocalId::CATALOGUE && from == 0;
             if goes_alone || length.saturating_sub(from) > PIECE_BYTES_MAX {
                 for range in in_order(&file, std::iter::once(from..length)) {
@@ -459,7 +459,7 @@ impl Uploader {
         for (name_prefix, batch) in batches {
             self.send(&name_prefix, batch).await?;
         }
-        // This file says that every database is there, which is true only after the first pass.
+        // The coverage file claims that every database is present, so upload it only after the first pass.
         if is_complete
             && let Some(coverage) = self.read_all(COVERAGE_FILE).await?
             && coverage != self.coverage
@@ -513,7 +513,7 @@ impl Uploader {
                 Some(name_prefix(own.as_deref()))
             }
             Err(failure) => {
-                // What is left of a database that the catalogue has forgotten cannot be undeleted anyway.
+                // A database that the catalogue has no record of cannot be undeleted, so it does not count as missing from the backup.
                 match failure.kind == FailureKind::NoDatabase {
                     true => self.left_out.remove(&database),
                     false => self.left_out.insert(database),
@@ -540,8 +540,8 @@ impl Uploader {
         self.create(&name, batch.finish()).await
     }
 
-    /// The first store gets all of these ends, so a restore notices if another store lags. The store of a jurisdiction gets
-    /// those of its databases, because it can be read alone.
+    /// Uploads the histories' last positions. The main store gets all of them, so a restore detects if another store lags. A
+    /// jurisdiction's store gets those of its databases, because it can be read alone.
     async fn send_ends(&mut self, ends: Ends) -> Result<(), BackupError> {
         if ends.positions.is_empty() {
             return Ok(());
@@ -579,7 +579,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Creates an object, however long that takes.
+    /// Creates an object, and retries store errors without a limit.
     async fn create(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
         let mut retry = Retry::new(&self.archive);
         while let Err(error) = self.store.create(name, content.clone()).await {
@@ -620,7 +620,7 @@ impl Uploader {
 
 /// Returns the objects that may be removed at `now_ms`:
 ///
-/// - batches and ends from before this pass, which has uploaded all their content again;
+/// - batches and `ends` objects from before this pass, which has uploaded all their content again;
 /// - objects that are older than the retention period, if their file is not `here` and was `gone` at the last pass too.
 fn obsolete_objects(
     stored: Stored,
@@ -645,17 +645,17 @@ fn obsolete_objects(
             if written_ms < horizon_ms && before.contains(&name) {
                 old.push(name.clone());
             }
-            // The store may refuse to remove it.
+            // Keep the object in `gone` even if it is to be removed, because the removal may fail.
             gone.insert(name);
         }
     }
     old
 }
 
-/// Asks the store to remove objects, and returns what it left.
+/// Removes objects, and returns how many remain.
 ///
-/// A lock may hold the batches of the last weeks and no older object, and each store has its own rules. So the batches, the
-/// ends and the other objects of each store are tried apart, each kind until a request removes nothing.
+/// An object lock may protect recent batches but no older object, and each store has its own rules. So each store's batches, `ends`
+/// objects and other objects are tried separately, each kind until a request removes nothing.
 async fn remove(store: &BackupStore, names: Vec<String>) -> Remaining {
     let mut kinds: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for name in names {
@@ -678,12 +678,12 @@ async fn remove(store: &BackupStore, names: Vec<String>) -> Remaining {
     left
 }
 
-/// Waits between tries, and reports that the backup has stopped meanwhile.
+/// Backs off between attempts, and meanwhile reports the backup as stopped.
 #[derive(Debug)]
 struct Retry {
     tries: u32,
     backoff: Backoff,
-    /// Whether the store refused the last try, rather than failed.
+    /// Whether the last error was a rejection by the store, rather than a transient failure.
     was_refused: bool,
     stopped: Gauge,
 }
@@ -698,7 +698,7 @@ impl Retry {
         }
     }
 
-    /// Fails if another try is useless. A refusal is retried, because the operator may grant the right or create the bucket.
+    /// Sleeps before a retry, or returns `error` if it is final. A rejection is retried: the operator may fix the permission or bucket.
     async fn wait(&mut self, error: BackupError) -> Result<(), BackupError> {
         let is_refused = matches!(error, BackupError::Refused { .. });
         let has_failed = matches!(
@@ -736,7 +736,7 @@ impl Retry {
 mod tests {
     use super::*;
 
-    /// At stake: the backup has the only copy of a file that was lost locally.
+    /// The backup has the only copy of a file that was lost locally, so it must not be removed early.
     #[test]
     fn object_goes_when_its_file_was_gone_for_a_day_and_is_older_than_history_is_kept() {
         let day = MARGIN_MS;

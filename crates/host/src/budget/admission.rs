@@ -98,7 +98,7 @@ pub(super) fn decide(demand: Demand, used: usize, limit: usize) -> Verdict {
 }
 
 impl Budget {
-    /// Whether a request that has its permit may go on. Ask when it begins, and when its body grows.
+    /// Whether memory allows a request with a permit to continue. Call it when the request starts and when its body grows.
     #[inline]
     pub fn admits_request(&self, body_bytes: usize) -> bool {
         let verdict = self.verdict(Demand::Request(self.running_requests(), body_bytes));
@@ -110,7 +110,7 @@ impl Budget {
         verdict != Verdict::Refused
     }
 
-    /// Whether the room that is left for requests should go to databases with short queues.
+    /// Whether request capacity is so low that the rest should go to databases with short queues.
     pub fn is_short_of_requests(&self) -> bool {
         self.requests.is_nearly_full()
             || self.verdict(Demand::LongQueue(self.running_requests())) == Verdict::Refused
@@ -122,7 +122,7 @@ impl Budget {
         self.verdict(Demand::IdleBuffer { connections }) == Verdict::Refused
     }
 
-    /// Notes bytes that came from a client, and returns whether the node may keep reading from it.
+    /// Counts bytes received from a client, and returns whether there is enough memory to keep reading.
     pub fn admits_input(&self, bytes: usize) -> bool {
         if let Some(memory) = self.scans.memory.get() {
             memory.note(bytes, false);

@@ -4,7 +4,7 @@
 //! full, opening a file closes another that was not used lately (the clock algorithm). A handle that is in use closes after that use.
 //!
 //! A file may be written through one handle and synced through another. A sync covers the file, and not the handle. Linux 4.17 and
-//! later also tell the new handle of a failed write, if no other handle has heard of it.
+//! later also report a failed write to the new handle, unless it was reported to another.
 //!
 //! The file must not be renamed or removed while it is in use.
 
@@ -22,7 +22,7 @@ use crate::{DiskFile, DiskPath, Mode};
 #[derive(Debug)]
 pub struct CachedFile {
     path: DiskPath,
-    /// How it is opened again.
+    /// The mode for reopening the file.
     mode: Mode,
     budget: Arc<Budget>,
     slot: Arc<Mutex<Slot>>,
@@ -46,7 +46,7 @@ struct Slot {
     is_locked: bool,
 }
 
-/// The files that have a cached handle, in the order in which they are looked at.
+/// The files that have a cached handle, in the order in which eviction visits them.
 #[derive(Debug, Default)]
 pub(super) struct Cache(Mutex<VecDeque<Weak<Mutex<Slot>>>>);
 
@@ -128,11 +128,11 @@ impl Cache {
         queue.push_back(Arc::downgrade(slot));
     }
 
-    /// Gives up so many handles, or all that it has.
+    /// Evicts up to `count` handles.
     pub(super) fn evict(&self, count: usize) {
         let mut evicted = Vec::new();
         let mut queue = self.0.lock();
-        // Others may use the files again meanwhile, so each is spared only once.
+        // Limit the second chances, because other threads may keep marking the files as used.
         let mut spares = queue.len();
         while evicted.len() < count
             && let Some(next) = queue.pop_front()
@@ -146,7 +146,7 @@ impl Cache {
                 evicted.extend(slot.cached.take());
             }
         }
-        // The files close without the lock.
+        // Release the lock before the evicted files close.
         drop(queue);
     }
 }

@@ -16,12 +16,12 @@ use tokio::time::sleep;
 use super::Pool;
 use super::cached_file::Cache;
 
-/// An eighth of the limit is not counted, up to this many.
+/// An eighth of the handle limit, but at most this many, is set aside for files that are not counted.
 const UNCOUNTED_MAX: usize = 1024;
-/// The pause between two looks of somebody who waits for room.
+/// The polling interval while waiting for free handles.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// One limit that three counters share. Nothing is refused there: callers ask first whether there is room.
+/// The file handle limit, shared by three counters. The counters never refuse: callers check for free handles first.
 #[derive(Debug)]
 pub struct FileHandles {
     /// All handles that the node may have, including those that are not counted.

@@ -1,4 +1,4 @@
-//! In whose name something is reserved.
+//! Identifies the holder of a reservation.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -8,11 +8,11 @@ use tidemark_protocol::LocalId;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Holder(pub(super) Option<Database>);
 
-/// How the users of a pool know a database.
+/// The key that identifies a database in a pool.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Database {
     Local(LocalId),
-    /// The hash of what a request calls it.
+    /// The hash of the name or id given in a request.
     Named(u64),
 }
 
@@ -20,12 +20,12 @@ impl Holder {
     /// Charges no database.
     pub const NODE: Self = Self(None);
 
-    /// Names the database.
+    /// Attributes the reservation to `database`.
     pub fn of(database: LocalId) -> Self {
         Self(Some(Database::Local(database)))
     }
 
-    /// Names the database of a request that has not looked it up yet.
+    /// Attributes the reservation to a database that the request has not resolved yet.
     pub fn named(name_or_id: &str) -> Self {
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(name_or_id);
         Self(Some(Database::Named(hash)))

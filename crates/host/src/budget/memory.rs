@@ -16,13 +16,13 @@ use super::admission::{Demand, Verdict, decide};
 use super::open_databases::Shortage;
 use super::pool::WeakPool;
 
-/// Requests that have reserved less than this together are no burst.
+/// Requests count as a burst once they have together reserved more than this.
 const QUIET_BYTES_MAX: usize = 8 << 20;
 
-/// The allocator belongs to the process, and not to a node.
+/// The callback that makes the allocator release freed memory. It is global, because the allocator is.
 static RELEASE: OnceLock<Mutex<fn()>> = OnceLock::new();
 
-/// Names the function that makes the allocator return freed memory to the system. It runs before a reservation is refused, on one
+/// Registers the function that makes the allocator return freed memory to the system. It runs before a reservation is refused, on one
 /// thread at a time.
 pub fn release_memory_with(release: fn()) {
     RELEASE.get_or_init(|| Mutex::new(release));
@@ -36,12 +36,12 @@ fn release() {
 pub(super) struct Memory {
     pub(super) limit: usize,
     resident: fn() -> Option<u64>,
-    /// The pools of what requests are about to allocate.
+    /// The pools in which requests reserve memory before allocating it.
     of_requests: Vec<WeakPool>,
     before_burst: AtomicUsize,
-    /// What the process had at the last measurement. A scan of the open databases makes one each second.
+    /// The resident memory at the last measurement. The scan of open databases measures it every second.
     measured: AtomicUsize,
-    /// The sum of the noted bytes. It wraps around.
+    /// The wrapping sum of the bytes passed to `note`.
     noted: AtomicUsize,
     shortage: Arc<Shortage>,
 }
@@ -75,8 +75,8 @@ impl Memory {
         fits
     }
 
-    /// Notes memory that is taken without a reservation. After each 128th of the limit, it measures the process. If memory is short
-    /// then, idle databases begin to close. After a refusal, what the allocator keeps must not count, so it first returns that.
+    /// Counts unreserved memory use. After each 128th of the limit, measures the process, and starts closing idle databases if memory
+    /// is short. With `was_refused`, the allocator first releases freed memory, so that it is not counted.
     pub(super) fn note(&self, bytes: usize, was_refused: bool) {
         let step = (self.limit / 128).max(1);
         if self.noted.fetch_add(bytes, Relaxed) % step + bytes < step {
@@ -111,7 +111,7 @@ impl Memory {
         }
     }
 
-    /// Measures the process, and returns what it counts as having.
+    /// Measures resident memory, and returns the estimated usage, including reserved memory that is not touched yet.
     fn taken(&self) -> usize {
         let resident = (self.resident)().and_then(|it| usize::try_from(it).ok());
         let resident = resident.unwrap_or(0);
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(budget.begin_scan().databases.of(1000), 500);
     }
 
-    /// A statement copies a value when that grows, and into its answer.
+    /// A statement copies a value when the value grows, and again into its response.
     #[test]
     fn statements_leave_room_for_the_copies_of_the_others() {
         let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));

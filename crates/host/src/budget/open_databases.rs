@@ -30,16 +30,16 @@ const FILES_TO_OPEN: usize = 4;
 /// How long a request waits for other databases to close.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// What the scans of a node share with the rest of it.
+/// State shared between the periodic scan of open databases and the rest of the node.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
     begun: AtomicU64,
     pub(super) shortage: Arc<Shortage>,
-    /// A database may take far more memory than it has reserved, for example for its page hashes.
+    /// The process's measured memory. A database may use far more than it has reserved, for example for page hashes.
     pub(super) memory: OnceLock<Arc<Memory>>,
 }
 
-/// Tells the task that closes databases that others wait for it.
+/// Wakes the task that closes databases when a resource runs short.
 #[derive(Debug, Default)]
 pub(super) struct Shortage {
     began: Notify,
@@ -62,12 +62,12 @@ pub struct Scan {
     pub connections: Excess,
 }
 
-/// A part of a whole, in thousandths.
+/// The fraction of open databases or connections to close, in thousandths.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Excess(pub u16);
 
 impl Excess {
-    /// The part of what a pool's users have that is beyond `kept`.
+    /// Returns the fraction of the pool's usage that exceeds `kept`.
     fn beyond(pool: &Pool, kept: usize) -> Self {
         let used = pool.used();
         let part = (used.saturating_sub(kept) as u128 * 1000).div_ceil(used.max(1) as u128);
@@ -90,7 +90,7 @@ impl Budget {
             true => Excess::beyond(pool, (pool.used() / 2).clamp(kept / 8, kept)),
             false => Excess::beyond(pool, kept),
         };
-        // The room that is left lets a database keep its connections when it becomes busy.
+        // Leave a sixteenth of the pool free, so that a database that becomes busy can keep its connections.
         let with_room = |pool: &Pool| excess(pool, pool.size() - pool.size() / 16);
         Scan {
             number: self.scans.begun.fetch_add(1, Relaxed) + 1,
@@ -105,7 +105,7 @@ impl Budget {
         self.scans.begun.load(Relaxed)
     }
 
-    /// Resolves when databases should close before the next scan is due. Scans thus follow each other after a short pause at least.
+    /// Resolves when a shortage calls for an early scan. It includes a short delay, so scans never run back to back.
     pub async fn shortage(&self) {
         self.scans.shortage.began.notified().await;
         sleep(CHECK_INTERVAL).await;
@@ -116,12 +116,12 @@ impl Budget {
         self.schema_bytes.used() > self.schema_bytes.size()
     }
 
-    /// Whether open databases exceed their pool by so many quarters of it.
+    /// Whether open databases exceed their pool by `quarters`/4 of its size.
     fn databases_exceed(&self, quarters: usize) -> bool {
         self.open_database_bytes.used() / (4 + quarters) > self.open_database_bytes.size() / 4
     }
 
-    /// Whether even a committed transaction must not leave one more database open.
+    /// Whether open databases are so far over their limit that not even a commit may leave another one open.
     pub fn is_short_for_commits(&self) -> bool {
         self.databases_exceed(3)
     }

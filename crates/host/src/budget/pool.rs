@@ -1,4 +1,4 @@
-//! A pool for which nobody waits. It is one counter, and takes no lock until it is half full.
+//! A non-blocking pool. It is one counter, and takes no lock until it is half full.
 
 use std::borrow::Borrow;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -13,7 +13,7 @@ use super::holder::Database;
 use super::memory::Memory;
 use super::shares::Shares;
 
-/// A bound whose users refuse or evict when it is reached. A clone is the same pool.
+/// A resource limit. When it is reached, callers refuse work or evict. Clones share the same pool.
 #[derive(Clone, Debug)]
 pub struct Pool(Arc<Counter>);
 
@@ -21,13 +21,13 @@ pub struct Pool(Arc<Counter>);
 struct Counter {
     size: usize,
     used: AtomicUsize,
-    /// The memory of the process if the pool has a share in it, and whether its users may copy what they hold without asking.
+    /// The process's memory tracker, if this pool is checked against it, and whether holders may make unreserved copies.
     memory: OnceLock<(Arc<Memory>, bool)>,
-    /// Only a fair pool has them.
+    /// The usage of each database. Set only for a fair pool.
     shares: OnceLock<Shares>,
 }
 
-/// Reads a pool that refers to its reader.
+/// A weak reference to a pool, which avoids a reference cycle with `Memory`.
 #[derive(Debug)]
 pub(super) struct WeakPool(Weak<Counter>);
 
@@ -37,7 +37,7 @@ impl WeakPool {
     }
 }
 
-/// A part of a [`Pool`], until it is dropped. One that only borrows its pool saves counting the references to it.
+/// A reserved part of a [`Pool`], released on drop. `P` may be a reference, which avoids reference counting.
 #[derive(Debug)]
 pub struct Reservation<P: Borrow<Pool> = Pool> {
     pool: P,
@@ -67,7 +67,7 @@ impl Pool {
         self.0.shares.get().zip(holder.0)
     }
 
-    /// Whether `holder` would get `more` if others had `used`.
+    /// Whether `holder` could reserve `more` if the pool's usage were `used`.
     #[inline]
     fn fits(&self, holder: Holder, more: usize, used: usize) -> bool {
         let (size, used) = (self.size(), used.saturating_add(more));
@@ -98,7 +98,7 @@ impl Pool {
         self.0.used.load(Relaxed)
     }
 
-    /// Whether less than an eighth is left. That is for those who hold little.
+    /// Whether less than an eighth is left. That remainder is meant for small holders.
     pub fn is_nearly_full(&self) -> bool {
         self.used() > self.size() - self.size() / 8
     }
@@ -129,7 +129,7 @@ impl EncodeMetric for Pool {
 }
 
 impl<P: Borrow<Pool>> Reservation<P> {
-    /// Begins with nothing, and so does not touch the counter.
+    /// Creates an empty reservation, without touching the pool's counter.
     pub fn empty(pool: P, holder: Holder) -> Self {
         Self {
             pool,
@@ -158,14 +158,14 @@ impl<P: Borrow<Pool>> Reservation<P> {
         before.map(|before| self.add(before, more)).is_some()
     }
 
-    /// Reserves `more` if `fits` accepts what the pool's users had before, and returns whether it did.
+    /// Reserves `more` if `fits` accepts the pool's previous usage. Returns whether it did.
     #[must_use]
     pub fn grow_if(&mut self, more: usize, fits: impl Fn(usize) -> bool) -> bool {
         let before = self.take(more, fits);
         before.map(|before| self.add(before, more)).is_some()
     }
 
-    /// Takes `more` from the pool, and returns what its users had before.
+    /// Adds `more` to the pool's counter if it fits, and returns the previous usage.
     fn take(&self, more: usize, fits: impl Fn(usize) -> bool) -> Option<usize> {
         let grown = |used: usize| used.checked_add(more).filter(|_| fits(used));
         let Counter { used, memory, .. } = &*self.pool().0;
@@ -181,7 +181,7 @@ impl<P: Borrow<Pool>> Reservation<P> {
         used.fetch_update(Relaxed, Relaxed, grown).ok()
     }
 
-    /// Notes that it took `more` when the pool's users had `before`.
+    /// Adds `more` to this reservation. `before` is the pool's previous usage.
     fn add(&mut self, before: usize, more: usize) {
         self.amount += more;
         if more > 0
@@ -213,7 +213,7 @@ impl<P: Borrow<Pool>> Reservation<P> {
         }
     }
 
-    /// Makes it this large, even beyond the pool's size.
+    /// Sets the reserved amount, even beyond the pool's size.
     #[inline]
     pub fn resize(&mut self, amount: usize) {
         match amount.cmp(&self.amount) {

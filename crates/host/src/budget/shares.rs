@@ -1,10 +1,10 @@
 //! Keeps one database from taking a pool away from all others.
 //!
-//! A database alone may fill the pool. Others may then exceed its size, by an eighth in all. Each of them may hold only as much as
-//! is still free of that eighth. So the largest holders are refused first, and however many press, some room is left for one that
+//! A database alone may fill the pool. Others may then exceed its size, by an eighth in all. Each of them may hold only as much as is
+//! still free of that eighth. So the largest holders are refused first, and however many compete, some room is left for one that
 //! holds little. Choudhury and Hahne call this rule a dynamic threshold (IEEE/ACM Transactions on Networking 6, 1998).
 //!
-//! A database is charged only for what it takes while the pool is more than half full. So a calm node takes no lock here.
+//! A database is charged only for what it takes while the pool is more than half full. So a lightly loaded node takes no lock here.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use super::holder::Database;
 pub(super) struct Shares(Mutex<BTreeMap<Database, usize>>);
 
 impl Shares {
-    /// Whether a database may take `more` of a pool of `size`, though the pool then has `used`, which is beyond that.
+    /// Whether a database may reserve `more`, although that raises the pool's usage to `used`, which exceeds `size`.
     #[cold]
     pub(super) fn may_exceed(
         &self,
@@ -54,7 +54,7 @@ mod tests {
         Holder::named(&number.to_string())
     }
 
-    /// Lets so many databases take 10 each in turn, until all are refused.
+    /// Lets `databases` databases reserve 10 each in turn, until all are refused.
     fn fill(pool: &Pool, databases: usize) -> Vec<Reservation> {
         let mut held = Vec::new();
         loop {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A bound that is never exceeded. A clone is the same pool.
+/// A resource limit that is never exceeded: callers wait. Clones share the same pool.
 #[derive(Clone, Debug)]
 pub struct WaitingPool {
     free: Arc<Semaphore>,
@@ -26,12 +26,12 @@ impl WaitingPool {
         self.size
     }
 
-    /// Returns what is reserved, including what the first in line has got so far.
+    /// Returns the reserved amount, including what the first waiter has acquired so far.
     pub fn used(&self) -> usize {
         self.size - self.free.available_permits()
     }
 
-    /// Waits for `amount`. Whoever asks for more than the size gets the whole pool.
+    /// Waits until `amount` is reserved. An amount above the pool's size reserves the whole pool.
     pub async fn reserve(&self, amount: usize) -> Permit {
         let part = Arc::clone(&self.free).acquire_many_owned(self.part(amount));
         Permit(part.await.expect("a pool is never closed"))

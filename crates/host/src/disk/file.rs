@@ -37,7 +37,7 @@ impl DiskFile {
         }
     }
 
-    /// Returns its length in bytes.
+    /// Returns the file's length in bytes.
     pub fn size(&self) -> io::Result<u64> {
         Ok(self.metadata()?.size)
     }

@@ -1,7 +1,7 @@
 //! The disk of a node. All its files are reached through it, SQLite's too.
 //!
-//! Code holds a [`DiskPath`], which knows its disk, and opens it as a [`DiskFile`]. Another kind of disk implements [`Disk`]
-//! and [`OpenFile`]. Their methods do by default what the machine does, so it overrides only what differs.
+//! Code holds a [`DiskPath`], which knows its disk, and opens it as a [`DiskFile`]. Another kind of disk implements [`Disk`] and
+//! [`OpenFile`]. Their methods default to the real file system, so an implementation overrides only what differs.
 
 mod file;
 mod path;
@@ -25,11 +25,11 @@ pub use temp_dir::TempDir;
 
 use crate::os;
 
-/// With fewer free inodes, each counts for at most [`INODE_BYTES`] of free space. So a disk that runs out of them is a full disk.
+/// Below this many free inodes, each counts for at most [`INODE_BYTES`] of free space, so running out looks like a full disk.
 const INODES_FEW: u64 = 16 << 10;
 const INODE_BYTES: u64 = 256 << 10;
 
-/// Opens files and keeps their names. A method means what its namesake in [`std::fs`] means. All of them block.
+/// A file system. Each method behaves like the function of the same name in [`std::fs`], and blocks.
 pub trait Disk: Send + Sync + 'static {
     /// Opens a file, or a directory in order to sync it.
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
@@ -103,7 +103,7 @@ pub trait Disk: Send + Sync + 'static {
             return Ok(Space::UNKNOWN);
         }
         let [free, all] = [seen.f_bavail, seen.f_blocks].map(|it| it.saturating_mul(seen.f_frsize));
-        // Some file systems make inodes as they need them, and count none.
+        // Some file systems allocate inodes on demand, and report a total of zero.
         let by_inodes =
             (seen.f_files > 0 && seen.f_favail < INODES_FEW).then(|| seen.f_favail * INODE_BYTES);
         Ok(Space {
@@ -118,21 +118,21 @@ pub trait Disk: Send + Sync + 'static {
         os::try_sync_file_system(path)
     }
 
-    /// Returns what decides when the log is flushed. With `None`, the log's thread flushes at once.
+    /// Returns the simulation's scheduler for log flushes. With `None`, the log's thread flushes at once.
     fn slow(self: Arc<Self>) -> Option<Arc<dyn SlowDisk>> {
         None
     }
 }
 
-/// The machine's disk, as it is.
+/// The operating system's file system, without any wrapper.
 #[derive(Debug)]
 pub struct SystemDisk;
 
 impl Disk for SystemDisk {}
 
-/// A file that a [`Disk`] has opened. A method means what its namesake of [`File`] means.
+/// A file that a [`Disk`] has opened. Each method behaves like the [`File`] method of the same name.
 pub trait OpenFile: Send + Sync + 'static {
-    /// Returns the machine's file below this one.
+    /// Returns the underlying operating system file.
     fn system_file(&self) -> &File;
 
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -162,7 +162,7 @@ pub trait OpenFile: Send + Sync + 'static {
         self.system_file().write_all(bytes)
     }
 
-    /// Like [`Self::append`], but returns how many of the bytes it took. After an error it has taken none.
+    /// Like [`Self::append`], but may write only a part, and returns its length. On error, nothing was written.
     fn append_some(&self, bytes: &[u8]) -> io::Result<usize> {
         self.system_file().write(bytes)
     }
@@ -192,13 +192,12 @@ pub trait OpenFile: Send + Sync + 'static {
         from.key_id().is_none() && os::try_share_blocks(from.system_file(), self.system_file())
     }
 
-    /// Takes the space for this many bytes from the file's start, without changing its length. Returns `false` if the file
-    /// system cannot do that.
+    /// Preallocates `bytes` from the file's start, without changing its length. Returns `false` if the file system cannot do that.
     fn try_allocate(&self, bytes: u64) -> io::Result<bool> {
         os::try_allocate(self.system_file(), bytes)
     }
 
-    /// Returns a number that stands for the key with which the machine's file is encrypted, if it is.
+    /// Identifies the key that encrypts the underlying file. `None` if it is not encrypted.
     fn key_id(&self) -> Option<u128> {
         None
     }
@@ -215,13 +214,13 @@ impl OpenFile for File {
 pub struct Mode {
     pub writes: bool,
     pub appends: bool,
-    /// A file that is missing is made.
+    /// Create the file if it is missing.
     pub creates: bool,
     pub must_be_new: bool,
     pub truncates: bool,
-    /// Only its owner may read a file that is made.
+    /// Make a newly created file readable only by its owner.
     pub is_private: bool,
-    /// On a full disk its writes fail. Otherwise a voter waits for room ([`ReserveDisk`]).
+    /// Let writes fail on a full disk. Otherwise a voter waits for free space ([`ReserveDisk`]).
     pub may_fail: bool,
 }
 
@@ -264,16 +263,16 @@ impl Mode {
     }
 }
 
-/// What a disk knows of a file or a directory.
+/// The metadata of a file or directory.
 #[derive(Clone, Copy, Debug)]
 pub struct Metadata {
-    /// Its length in bytes.
+    /// The length in bytes.
     pub size: u64,
-    /// The bytes that it takes on the disk, where holes take none.
+    /// The bytes allocated on disk, which excludes holes.
     pub allocated: u64,
-    /// How many names it has.
+    /// The number of hard links.
     pub links: u64,
-    /// When it was last written: seconds since 1970, and nanoseconds.
+    /// The modification time: seconds since 1970, and nanoseconds.
     pub modified: (i64, u32),
     pub is_file: bool,
     pub is_dir: bool,

@@ -1,4 +1,4 @@
-//! A path that knows its disk.
+//! A path together with the disk that it is on.
 
 use std::cmp::Ordering;
 use std::ffi::OsStr;
@@ -13,15 +13,15 @@ use rustix::io::Errno;
 use super::{Disk, DiskFile, Metadata, Mode, Space, SystemDisk};
 use crate::block_until;
 
-/// A large file is synced after each step of this size. One sync of it all would keep the log waiting for the disk.
+/// A large file is synced each time this much was written. A single large sync would stall the Raft log's writes.
 const STEP_BYTES: usize = 1 << 20;
-/// How often, and after what pause, a file is opened again while the process has no handle left.
+/// The maximum number of attempts, and their interval, to open a file while the process is out of file handles.
 const TRIES_MAX: u32 = 2500;
 const TRY_EVERY: Duration = Duration::from_millis(2);
 
-/// A path on a [`Disk`]. A method means what its namesake in [`std::fs`] or of [`Path`] means.
+/// A path on a [`Disk`]. Each method behaves like the one of the same name in [`std::fs`] or [`Path`].
 ///
-/// It is also a [`Path`], to be shown and taken apart. Two are compared by that alone.
+/// It dereferences to a [`Path`]. Comparisons use only the path, and ignore the disk.
 #[derive(Clone, derive_more::Debug, derive_more::Display, derive_more::Deref)]
 #[debug("{path:?}")]
 #[display("{}", path.display())]
@@ -63,14 +63,14 @@ impl DiskPath {
         self.with_path(self.path.with_extension(extension))
     }
 
-    /// Returns the directory that holds it, which is `.` for a bare name.
+    /// Returns the parent directory, which is `.` for a bare name.
     pub fn parent(&self) -> Option<Self> {
         let parent = self.path.parent()?;
         let is_bare = parent.as_os_str().is_empty();
         Some(self.with_path(if is_bare { Path::new(".") } else { parent }))
     }
 
-    /// Returns its last part, or nothing if that is not Unicode, as no name of ours is.
+    /// Returns the last component, or an empty string if it is not Unicode. All of Tidemark's own file names are Unicode.
     pub fn name(&self) -> &str {
         let name = self.path.file_name();
         name.and_then(OsStr::to_str).unwrap_or_default()
@@ -87,7 +87,7 @@ impl DiskPath {
     }
 }
 
-/// What is at a path.
+/// Metadata.
 impl DiskPath {
     pub fn metadata(&self) -> io::Result<Metadata> {
         self.disk.metadata(self)
@@ -117,7 +117,7 @@ impl DiskPath {
         self.metadata().is_ok_and(|it| it.is_dir)
     }
 
-    /// Measures the file system that it is on.
+    /// Returns the total and free space of this path's file system.
     pub fn space(&self) -> io::Result<Space> {
         self.disk.space(self)
     }
@@ -175,7 +175,7 @@ impl DiskPath {
     }
 }
 
-/// Names.
+/// Creating, renaming and removing directory entries.
 impl DiskPath {
     pub fn create_dir(&self) -> io::Result<()> {
         self.disk.create_dir(self)
@@ -206,7 +206,7 @@ impl DiskPath {
     }
 }
 
-/// Surviving a crash.
+/// Durability.
 impl DiskPath {
     /// Makes the content of a file durable, or the names in a directory.
     pub fn sync(&self) -> io::Result<()> {
@@ -228,8 +228,8 @@ impl DiskPath {
         self.replace_in_mode(Mode::CREATE, write)
     }
 
-    /// Like [`Self::replace_with`], but never waits for room. This is for large files whose old content still serves: several that
-    /// waited half written would keep the room from each other for ever.
+    /// Like [`Self::replace_with`], but fails on a full disk instead of waiting. Use it for large files whose old content is still
+    /// usable: several half-written ones could wait for each other's space forever.
     pub fn try_replace_with(
         &self,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
@@ -257,7 +257,7 @@ impl DiskPath {
             file: temporary.open_with(mode)?,
             unsynced: 0,
         };
-        // If it stays, the next try empties it.
+        // If removing the temporary file fails, the next attempt truncates it.
         write(&mut steps).inspect_err(|_| _ = temporary.remove_file())?;
         temporary.sync_and_rename(steps.file, self)
     }
@@ -269,7 +269,7 @@ impl DiskPath {
 
     fn sync_and_rename(&self, file: DiskFile, to: &Self) -> io::Result<()> {
         file.sync_all()?;
-        // The directory may need its handle.
+        // Close the file first: syncing the directory needs a free file handle.
         drop(file);
         self.rename(to)?;
         to.parent().map_or(Ok(()), |directory| directory.sync())

@@ -5,8 +5,8 @@
 //! frees a part of it and is repeated. If the reserve is used up, the write waits for room, as if the disk hung. Only writes are
 //! repeated, never a sync: the kernel may have dropped the pages that it could not write.
 //!
-//! Until it is used, the reserve lies beyond the end of its file, so copies of the directory see an empty file. It outlasts the process, so a
-//! voter also starts on a full disk. It is filled again whenever somebody measures the disk and there is room.
+//! Until it is used, the reserve lies beyond the end of its file, so copies of the directory see an empty file. It outlasts the
+//! process, so a voter also starts on a full disk. It is filled again whenever a measurement finds enough free space.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -20,60 +20,60 @@ use parking_lot::Mutex;
 use super::{Disk, DiskPath, Metadata, Mode, OpenFile, Space, SystemDisk};
 use crate::data_directory::{ARCHIVE, IMAGE_NEW, IMAGE_PART, LOG, RESERVE, SPOOL};
 
-/// The reserve frees only this much more than a write needs, because another program may take it.
+/// The reserve releases only this much more than a write needs, because another program may take the freed space.
 const SPARE_BYTES: u64 = 8 << 10;
-/// The reserve is not filled by less than this.
+/// The smallest amount by which the reserve is refilled.
 const FILL_BYTES_MIN: u64 = 256 << 10;
-/// A file that is not essential looks at the free space each time that it has written this much.
+/// A non-essential file checks the free space each time this many bytes were written.
 const LOOK_EVERY_BYTES: u64 = 256 << 10;
-/// The pause between two tries of a write that waits for room.
+/// The retry interval of a write that waits for free space.
 const TRY_EVERY: Duration = Duration::from_millis(200);
-/// A disk that has this much room for a write, and refuses it so many times in a row, is broken.
+/// A disk counts as broken if it has this much spare space, yet reports being full `REFUSALS_MAX` times in a row.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
 const REFUSALS_MAX: u32 = 3;
 
-/// The machine's disk, encrypted or not, with a reserve in one data directory. It lies above the encryption, so that a write
-/// holds none of that layer's locks while it waits for room.
+/// A disk with reserved emergency space in one data directory. It wraps the encryption layer, if any, so that a write holds none of
+/// that layer's locks while it waits for free space.
 #[derive(Debug)]
 pub struct ReserveDisk(Arc<Reserve>);
 
 #[derive(derive_more::Debug)]
 struct Reserve {
-    /// The disk through which the content of files passes.
+    /// The underlying disk, which reads and writes file content.
     #[debug(skip)]
     below: Arc<dyn Disk>,
-    /// The data directory, as it was given and without links.
+    /// The data directory's path, as given and canonicalized.
     roots: [PathBuf; 2],
-    /// The bytes that the file holds. It changes only under this lock.
+    /// The bytes allocated to the reserve file. The file changes only under this lock.
     held: Mutex<u64>,
     #[debug(skip)]
     may_wait: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
-/// A file in the data directory.
+/// A file in the data directory, whose writes handle a full disk according to `kind`.
 struct Guarded {
     file: Arc<dyn OpenFile>,
     reserve: Arc<Reserve>,
     kind: Kind,
-    /// The bytes that it has written, unless it is essential.
+    /// The bytes written so far. Counted only for images and temporary files.
     written: AtomicU64,
 }
 
 #[derive(Clone, Copy)]
 enum Kind {
-    /// The voter cannot go on without it, so it may use the reserve, and waits for room.
+    /// A file that the voter cannot run without. It may use the reserve, and waits for free space.
     Essential,
-    /// It becomes a database's file. Until it has grown large it may be that of a new database, and then it is essential.
+    /// An image that will become a database file. While small it is treated as essential, as it may be a new database.
     Image,
-    /// It is to replace an essential file. It may use the reserve, but does not wait.
+    /// A file that will replace an essential one. It may use the reserve, but does not wait.
     Replacement,
-    /// It never uses the reserve: another program would get that space once the file is closed.
+    /// A temporary file. It never uses the reserve: another program could take that space once the file is closed.
     Temporary,
 }
 
 impl ReserveDisk {
-    /// Takes over the reserve of a data directory that this process has locked, and fills it as far as there is room. A write that finds
-    /// no room waits for as long as `may_wait` says so.
+    /// Opens the reserve of a data directory that this process has locked, and fills it as far as free space allows. On a full disk,
+    /// a write waits for as long as `may_wait` returns true.
     pub fn open(
         directory: &DiskPath,
         may_wait: impl Fn() -> bool + Send + Sync + 'static,
@@ -98,7 +98,7 @@ impl ReserveDisk {
         })
     }
 
-    /// Changes a directory, with the reserve if it covers `path`.
+    /// Runs a directory operation. On a full disk it uses the reserve, if the reserve covers `path`.
     fn change<T>(&self, path: &Path, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match self.0.covers(path) {
             true => self.0.repeat(0, change),
@@ -113,7 +113,7 @@ impl Reserve {
         roots.find_map(|root| path.strip_prefix(root).ok())
     }
 
-    /// The files of the history and the spool look for space themselves, and a voter goes on without them.
+    /// Whether writes to `path` may use the reserve. History and spool files may not: they check for space, and are not essential.
     fn covers(&self, path: &Path) -> bool {
         let is_apart = |inside: &Path| {
             let rest = [ARCHIVE, SPOOL].map(|folder| inside.strip_prefix(folder).ok());
@@ -126,7 +126,7 @@ impl Reserve {
         SystemDisk.open(&self.roots[0].join(RESERVE), Mode::WRITE.or_create())
     }
 
-    /// Makes the file hold `bytes`, or what it can get of them, and returns what it holds.
+    /// Grows the reserve file to `bytes`, as far as possible, and returns its allocated size.
     fn fill(&self, bytes: u64) -> io::Result<u64> {
         let file = self.file()?;
         if file.metadata()?.size > 0 {
@@ -137,7 +137,7 @@ impl Reserve {
         Ok(file.metadata()?.allocated)
     }
 
-    /// Frees all but `kept` bytes, and returns what the file holds.
+    /// Shrinks the reserve file to `kept` bytes, and returns its allocated size.
     fn free(&self, kept: u64) -> io::Result<u64> {
         let file = self.file()?;
         // Space beyond the end of a file is freed only when the file shrinks.
@@ -196,7 +196,7 @@ impl Reserve {
                     "the disk is full, so the voter uses its reserve"
                 );
             }
-            // Another program may have been faster, or the file system needs more for itself.
+            // Release more next time: another program may have taken the space, or the file system needs more for itself.
             step = step.saturating_mul(2);
         }
     }
@@ -252,7 +252,7 @@ impl Disk for ReserveDisk {
         self.change(to, || SystemDisk.rename(from, to))
     }
 
-    /// Also fills the reserve again, if there is room.
+    /// Measures the free space, and refills the reserve if possible.
     fn space(&self, path: &Path) -> io::Result<Space> {
         if self.0.inside(path).is_none() {
             return SystemDisk.space(path);
@@ -282,7 +282,7 @@ impl Guarded {
         }
     }
 
-    /// Refuses to let other files take the space that the log and the databases need.
+    /// Fails a write to an image or temporary file if it would take the space that the log and the databases need.
     fn admit(&self, bytes: usize) -> io::Result<()> {
         if matches!(self.kind, Kind::Essential | Kind::Replacement) {
             return Ok(());
@@ -336,7 +336,7 @@ impl OpenFile for Guarded {
         self.write(bytes.len(), || self.file.write_all_at(bytes, offset))
     }
 
-    /// Continues behind the part that a full disk has taken.
+    /// Appends all bytes, resuming after a partial write to a full disk.
     fn append(&self, mut bytes: &[u8]) -> io::Result<()> {
         self.admit(bytes.len())?;
         while !bytes.is_empty() {

@@ -1,8 +1,8 @@
-//! The speed of the log's disk, as a handle for simulations.
+//! Lets a simulation control how long the Raft log's flushes take.
 
 use std::fmt;
 
-/// A simulated disk. It decides when the log is synced, and when the log learns of it.
+/// A simulated disk. It decides when the log is synced, and when completion is reported.
 pub trait SlowDisk: Send + Sync + 'static {
     /// Schedules a flush of the log: first `flush`, then the function that it returns.
     ///
@@ -11,7 +11,7 @@ pub trait SlowDisk: Send + Sync + 'static {
     fn flush(&self, flush: Flush);
 }
 
-/// Makes all that was appended to the log durable. The function that it returns wakes those who wait for that.
+/// Makes all that was appended to the log durable. Returns a callback that wakes the waiters.
 pub type Flush = Box<dyn FnOnce() -> Box<dyn FnOnce() + Send> + Send>;
 
 impl fmt::Debug for dyn SlowDisk {

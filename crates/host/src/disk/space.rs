@@ -1,4 +1,4 @@
-//! How a voter divides the last space on its disk.
+//! The free space thresholds of a voter's disk.
 //!
 //! What matters least stops first, so that the log can always be written:
 //!
@@ -13,18 +13,18 @@
 
 const MIB: u64 = 1 << 20;
 
-/// The bytes of a file system.
+/// The free, reserved and total space of a file system, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Space {
-    /// What this process may still use, besides the reserve.
+    /// The free bytes available to this process, excluding the reserve.
     pub free: u64,
-    /// What the node's reserve holds now.
+    /// The bytes currently allocated to the node's reserve file.
     pub reserved: u64,
     pub all: u64,
 }
 
 impl Space {
-    /// A file system that does not tell its size.
+    /// The value for a file system that does not report its size.
     pub const UNKNOWN: Self = Self {
         free: u64::MAX / 4,
         reserved: 0,
@@ -36,12 +36,12 @@ impl Space {
         (self.all / 20).clamp(8 * MIB, 1024 * MIB)
     }
 
-    /// Returns what the reserve should hold.
+    /// Returns the target size of the reserve file.
     pub fn reserve_size(self) -> u64 {
         (self.margin() / 2).min(128 * MIB)
     }
 
-    /// Returns the space once so many more bytes are written.
+    /// Returns the space that is left after writing `bytes` more.
     #[must_use]
     pub fn after(self, bytes: u64) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! A directory that lasts as long as a value.
+//! A temporary directory that is removed on drop.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::DiskPath;
 pub struct TempDir(DiskPath);
 
 impl TempDir {
-    /// Makes one among the machine's temporary files.
+    /// Creates a directory in the system's temporary directory.
     pub fn new() -> io::Result<Self> {
         Self::with_prefix_in(".tmp", &DiskPath::system(std::env::temp_dir()))
     }
@@ -20,7 +20,7 @@ impl TempDir {
         Ok(Self(directory.with_path(made)))
     }
 
-    /// Takes charge of a folder, which need not exist yet.
+    /// Takes ownership of `path`, to remove it on drop. It need not exist yet.
     pub fn at(path: DiskPath) -> Self {
         Self(path)
     }
@@ -38,7 +38,7 @@ impl AsRef<Path> for TempDir {
 
 impl Drop for TempDir {
     fn drop(&mut self) {
-        // Nobody is left to hear of a failure.
+        // `drop` cannot report an error.
         let _ = self.0.remove_dir_all();
     }
 }

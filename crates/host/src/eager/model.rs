@@ -23,7 +23,7 @@ struct Task {
 }
 
 impl Task {
-    /// Polls the task. The loop stands for the runtime, to which a task that is woken again is left.
+    /// Polls the task. The loop stands in for the runtime, which reschedules a task that was woken again.
     fn run(&self) {
         let poll = || {
             self.future.with_mut(|_| ());

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 
-// It is loom's when `model` compiles this file.
+// This is loom's atomic when `model` compiles this file.
 use super::AtomicU8;
 
 /// The task was woken since its last poll began.
@@ -34,7 +34,7 @@ impl State {
         Self(AtomicU8::new(WOKEN))
     }
 
-    /// Records a wake. Returns whether the caller must schedule a poll. If not, another thread sees to it.
+    /// Records a wake. Returns whether the caller must schedule a poll. If not, another thread is responsible for it.
     pub(super) fn wake(&self) -> bool {
         self.0.fetch_or(WOKEN, AcqRel) == 0
     }

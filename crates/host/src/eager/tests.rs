@@ -120,7 +120,7 @@ async fn a_panic_is_the_tasks_and_an_abort_drops_the_future() {
     assert!(wake.is_closed());
 }
 
-/// Were it polled on and on, it would keep the only thread from the task that it waits for.
+/// If the self-waking task were polled in a loop, it would starve the task that it waits for on the only thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_task_that_always_wakes_itself_lets_others_run() {
     let task = tokio::spawn(eager(async {
@@ -139,7 +139,7 @@ async fn a_task_that_always_wakes_itself_lets_others_run() {
     ended.expect("in time").expect("no panic");
 }
 
-/// A token may be one of them.
+/// Task-local values must not leak between tasks: they may hold a token.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_sees_no_local_value_of_the_one_that_woke_it() {
     tokio::task_local!(static SECRET: u8);

@@ -23,7 +23,7 @@ pub fn try_share_blocks(from: &fs::File, to: &fs::File) -> bool {
     rustix::fs::ioctl_ficlone(to, from).is_ok()
 }
 
-/// Takes the space for the first `bytes` of a file, without changing its length. Returns `false` if the file system cannot.
+/// Preallocates the first `bytes` of a file, without changing its length. Returns `false` if the file system cannot.
 pub fn try_allocate(file: &fs::File, bytes: u64) -> io::Result<bool> {
     use rustix::fs::{FallocateFlags, fallocate};
     use rustix::io::{Errno, retry_on_intr};
@@ -42,9 +42,9 @@ pub fn running_program() -> Option<PathBuf> {
     running.or_else(|| env::current_exe().ok())
 }
 
-/// Asks the system to end this process before others if memory runs out.
+/// Makes this process the OOM killer's first choice.
 pub fn end_first_when_out_of_memory() {
-    // A sandbox may forbid it. The kernel then chooses by size.
+    // A sandbox may forbid this write. The OOM killer then chooses by size.
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
 }
 
@@ -55,21 +55,21 @@ pub fn thread_niceness() -> Option<i32> {
 
 /// Sets the nice value of the calling thread, and of the threads that it starts from now on. Without a privilege it can only rise.
 pub fn set_thread_niceness(niceness: i32) {
-    // A sandbox may forbid it. All threads then have equal shares.
+    // A sandbox may forbid this call. All threads then keep the same priority.
     let _ = rustix::process::setpriority_process(None, niceness);
 }
 
-/// Returns the memory that this process may use, by the machine and by the bounds of its container or unit.
+/// Returns the memory that this process may use: the machine's RAM or the cgroup limit, whichever is lower.
 pub fn memory_bytes() -> u64 {
     let machine = rustix::system::sysinfo();
-    // These fields have another width on other machines.
+    // The integer width of these fields depends on the platform.
     #[allow(clippy::useless_conversion)]
     let all = u64::from(machine.totalram).saturating_mul(u64::from(machine.mem_unit));
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     bound(&own, Path::new(CGROUP_ROOT)).map_or(all, |bound| bound.min(all))
 }
 
-/// Returns the memory of this process that the kernel cannot take back: without the pages of files.
+/// Returns this process's anonymous resident memory, which excludes file-backed pages.
 pub fn resident_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let (_, line) = status.split_once("\nRssAnon:")?;
@@ -120,7 +120,7 @@ fn bound(own: &str, root: &Path) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// Groups with these bounds: the path of the file, and what is in it.
+    /// Creates a fake cgroup tree from pairs of file path and content.
     fn groups(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().expect("a directory");
         for (path, content) in files {
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(bound(own, first.path()), Some(2000));
     }
 
-    /// A container sees the host's names of its groups, but the root is its own group.
+    /// A container sees the host's names of its cgroups, but its own cgroup is mounted as the root.
     #[test]
     fn a_container_finds_its_bound_whatever_it_is_called_outside() {
         let seen = groups(&[("memory/memory.limit_in_bytes", "3000\n")]);

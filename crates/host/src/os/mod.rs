@@ -1,7 +1,7 @@
-//! What only Linux has, with a fallback for macOS and other Unix systems.
+//! Linux-specific functions, with a fallback for macOS and other Unix systems.
 //!
-//! Three such things lie elsewhere: the engine's `write_back` and `paged_view`, which need `unsafe`, and the program's allocator.
-//! `.ci/macos` compiles this module by itself, so it may use only `std` and `rustix`.
+//! Three more Linux-specific parts are elsewhere: the engine's `write_back` and `paged_view`, which need `unsafe`, and the program's
+//! allocator. `.ci/macos` compiles this module by itself, so it may use only `std` and `rustix`.
 //!
 //! Trap: on macOS, `fsync` leaves data in the drive's cache. [`std::fs::File::sync_all`] and `sync_data` flush that too, so
 //! sync files only through them.
@@ -25,12 +25,12 @@ pub use this::{
     try_share_blocks, try_sync_file_system,
 };
 
-/// Returns how long all threads of this process have run.
+/// Returns the CPU time of this process.
 pub fn process_time() -> Option<Duration> {
     clock_gettime(ClockId::ProcessCPUTime).try_into().ok()
 }
 
-/// Returns how long the calling thread has run.
+/// Returns the CPU time of the calling thread.
 pub fn thread_time() -> Option<Duration> {
     clock_gettime(ClockId::ThreadCPUTime).try_into().ok()
 }

@@ -30,7 +30,7 @@ pub fn running_program() -> Option<PathBuf> {
     env::current_exe().ok()
 }
 
-/// Does nothing, because only Linux lets a process ask for that.
+/// Does nothing: only Linux lets a process adjust its OOM score.
 pub fn end_first_when_out_of_memory() {}
 
 /// Returns `None`, because only on Linux each thread has its own nice value.
@@ -38,12 +38,12 @@ pub fn thread_niceness() -> Option<i32> {
     None
 }
 
-/// Does nothing, because it would change the whole process.
+/// Does nothing: outside Linux, the nice value applies to the whole process.
 pub fn set_thread_niceness(_niceness: i32) {}
 
 /// Returns the memory of this machine.
 pub fn memory_bytes() -> u64 {
-    // The system call would need `unsafe`, and a node asks only at its start.
+    // Run the `sysctl` program: the system call would need `unsafe`, and this runs only at startup.
     let mut sysctl = Command::new("/usr/sbin/sysctl");
     let output = sysctl.args(["-n", "hw.memsize"]).output().ok();
     let bytes = output.and_then(|output| str::from_utf8(&output.stdout).ok()?.trim().parse().ok());

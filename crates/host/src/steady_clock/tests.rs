@@ -22,7 +22,7 @@ impl Clock for Machine {
     }
 }
 
-/// The first voter leads, and the first `up` ones run.
+/// The clocks of a cell. The first voter leads, and only the first `up` voters are running.
 struct Cell {
     machines: Vec<Arc<Machine>>,
     clocks: Vec<SteadyClock>,

@@ -89,11 +89,11 @@ fn an_idle_strand_asks_for_no_thread_and_a_busy_one_lets_others_in() {
     assert!(busy.is_empty());
 }
 
-/// What is put off from job to job must not wait behind other strands.
+/// The idle callback runs whenever the thread leaves a strand, so deferred work does not wait behind other strands.
 #[test]
 fn a_value_is_told_when_its_thread_leaves_it() {
     let threads = Arc::new(ByHand::default());
-    // Jobs since the last rest, and what they were at each.
+    // The state is the number of jobs since the last idle callback, and that number at each callback.
     let strand = Strand::with_on_idle((0, Vec::new()), threads.clone(), 1000, |(jobs, rests)| {
         rests.push(std::mem::take(jobs));
     });

@@ -1,8 +1,8 @@
-//! The streams, cursors and stored texts of one WebSocket.
+//! The streams, cursors and stored SQL texts of one WebSocket.
 //!
-//! Clients do not wait for answers: a cursor is fetched from before it is open. So all that concerns a stream, its cursors
-//! included, waits in the stream's queue. Large requests and unfetched entries count among the node's bodies.
-//! The small ones, the streams and the stored texts count among the memory of sockets.
+//! Clients pipeline requests: they fetch from a cursor before it has opened. So all operations on a stream and its cursors go through
+//! the stream's queue. Large requests and unfetched entries are charged to the node's memory pool for bodies. Small ones, streams and
+//! stored SQL are charged to the pool for sockets.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,22 +25,22 @@ use crate::refusal::{of_statement, refusal};
 use crate::run_requests::write;
 use crate::wire::{Message, Refusal, Request, SocketRequest, Text, is_too_large};
 
-/// Requests of one connection that are not answered yet. Beyond that it is not read.
+/// The maximum number of requests in flight per connection. At this limit the socket is not read.
 const WAITING_MAX: usize = 128;
-/// Streams of one connection, and cursors.
+/// The maximum number of streams per connection, and also of cursors.
 const STREAMS_MAX: usize = 1024;
-/// Bytes of the texts that a connection may store.
+/// The maximum total size of the SQL texts that a connection may store.
 const TEXT_BYTES_MAX: usize = 4 << 20;
-/// Texts that a connection may store. Clients count on 100.
+/// The maximum number of SQL texts that a connection may store. Clients rely on 100.
 const TEXTS_MAX: usize = 1024;
-/// About the memory of a stream, and of a stored text or a waiting request besides its bytes.
+/// The approximate memory of a stream, and the overhead of a stored SQL text or a queued request.
 const STREAM_BYTES: usize = 1536;
 const ENTRY_BYTES: usize = 256;
-/// A connection has this much for streams, cursors and waiting requests, however much the others keep.
+/// The memory guaranteed to each connection for streams, cursors and queued requests.
 const OWN_BYTES: usize = 16 << 10;
-/// A waiting request up to this size never stops the reading, since the others may wait for a `COMMIT` behind it.
+/// A queued request up to this size never pauses reading, since other requests may wait for a `COMMIT` behind it.
 const TINY_BYTES_MAX: usize = 1024;
-/// The small results of so many cursors are kept even without room, because their batches have run.
+/// Up to this many cursors keep their small results even when memory is short, because their batches have run.
 const SPARED_CURSORS: usize = 32;
 
 /// The client broke the protocol: the code to close the socket with, and why.
@@ -65,7 +65,7 @@ pub(super) struct Connection {
     greeted: Option<Result<(), Refusal>>,
     /// Whether any `hello` was accepted.
     pub(super) was_admitted: bool,
-    /// The streams that the client has not closed, by its numbers. `None`: it failed to open.
+    /// The open streams, by the client's stream id. `None` marks one that failed to open.
     numbers: BTreeMap<i32, Option<Key>>,
     streams: BTreeMap<Key, Stream>,
     last_key: Key,
@@ -75,15 +75,15 @@ pub(super) struct Connection {
     memory_of_texts: BTreeMap<i32, Reservation>,
     /// A pool of [`OWN_BYTES`].
     own_memory: Pool,
-    /// A request waits although the node is short of memory. No other is read before one is answered.
+    /// A request was queued while the node is short of memory. Reading pauses until a request completes.
     lacks_memory: bool,
     working: FuturesUnordered<BoxFuture<'static, Done>>,
-    /// Requests that are not answered.
+    /// The number of requests in flight.
     waiting: usize,
     answers: VecDeque<Outgoing>,
 }
 
-/// A message for the client. A large one counts among the node's answers.
+/// A message for the client. A large one holds a permit from the node's memory for responses.
 pub(super) type Outgoing = (Bytes, BodyPermit);
 
 /// Identifies a stream, and is never reused. A client may reuse a stream's number while its last requests still wait.
@@ -92,7 +92,7 @@ type Key = u64;
 struct Stream {
     baton: Baton,
     is_busy: bool,
-    /// Each operation has the id of its request, and its memory if it waits for another.
+    /// Each operation with its request id, and a memory reservation if it had to queue.
     queue: VecDeque<(i32, Operation, Option<Reservation>)>,
     /// The entries of each cursor that were not fetched, one a line.
     cursors: BTreeMap<i32, Result<(Bytes, Reservation), Refusal>>,
@@ -105,7 +105,7 @@ enum Operation {
     CloseCursor(i32),
 }
 
-/// What becomes of the result of a job.
+/// What to do when a job completes.
 #[derive(Clone, Copy)]
 enum Then {
     Answer,
@@ -176,7 +176,7 @@ impl Connection {
         self.answers.pop_front()
     }
 
-    /// Undoes the transactions that the client has left open.
+    /// Rolls back the transactions that the client has left open.
     pub(super) async fn end(mut self) {
         self.working.clear();
         let close = Work::Message(Request::Close);
@@ -218,7 +218,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the result, unless the request joins the queue of a stream. `bytes` are those of its message.
+    /// Handles a request whose message had `bytes` bytes. Returns its result, or `None` if it was queued on a stream.
     fn request(
         &mut self,
         id: i32,
@@ -306,9 +306,9 @@ impl Connection {
     }
 
     fn store(&mut self, number: i32, sql: String) -> Result<Bytes, Refusal> {
-        // If the new text is refused, the requests behind it must not run the former one.
+        // Remove the old text first: if the new one is refused, later requests must not run the old one.
         self.forget(number);
-        // A text above the limit is refused for that, whatever memory is left.
+        // Reserve no bytes for an oversized text, so that it fails with the size error and not for lack of memory.
         let memory =
             self.keep_shared(ENTRY_BYTES + sql.len() * usize::from(sql.len() <= TEXT_BYTES_MAX))?;
         baton::store(&mut self.texts, number, sql, (TEXTS_MAX, TEXT_BYTES_MAX))?;
@@ -321,8 +321,8 @@ impl Connection {
         self.memory_of_texts.remove(&number);
     }
 
-    /// Replaces the numbers of stored texts by the texts, which may be gone when the request runs. Adds them to `bytes`,
-    /// and counts the request's memory.
+    /// Inlines stored SQL texts, which may be closed before the request runs. Adds their size to `bytes`, and reserves the request's
+    /// memory.
     fn prepare(&self, mut work: Work, bytes: &mut usize) -> Result<(Work, BodyPermit), Refusal> {
         let admission = &self.client.gateway.admission;
         let mut fill = |text: &mut Text| {
@@ -352,7 +352,7 @@ impl Connection {
         held.map_err(|failure| of_statement(&failure))
     }
 
-    /// Reserves memory that this connection keeps between its requests: its own, or else that of all sockets.
+    /// Reserves memory that outlasts a request: from this connection's pool, or else from the pool of all sockets.
     fn keep(&self, bytes: usize) -> Result<Reservation, Refusal> {
         let own = self.own_memory.try_reserve(Holder::NODE, bytes);
         own.map_or_else(|| self.keep_shared(bytes), Ok)
@@ -368,7 +368,7 @@ impl Connection {
         gateway.admission.keep_anyway(head, bytes)
     }
 
-    /// Reserves the memory of a request that waits. It is never refused, because it may be the end of a transaction.
+    /// Reserves memory for a queued request. Never fails, because the request may end a transaction.
     fn keep_waiting(&mut self, bytes: usize) -> Reservation {
         if let Some(own) = self.own_memory.try_reserve(Holder::NODE, bytes) {
             return own;
@@ -428,7 +428,7 @@ impl Connection {
             Then::Answer => self.answer(done.id, done.result),
             Then::OpenCursor(cursor) => {
                 let entries = done.result.and_then(|lines| {
-                    // The batch has run: this must not read as if it could be repeated.
+                    // The batch has run, so the error must not look retryable.
                     let text = "the batch ran, but this node has no room to keep its results";
                     let held = self.keep_entries(lines.len());
                     let held = held.map_err(|_| refusal("RESPONSE_TOO_LARGE", text))?;
@@ -438,7 +438,7 @@ impl Connection {
                 self.answer(done.id, opened.map_err(Refusal::clone));
                 stream.cursors.insert(cursor, entries);
             }
-            // The client has given up the stream, whatever the node answered.
+            // Closing always succeeds for the client, whatever the node returned.
             Then::CloseStream => {
                 self.answer(done.id, Ok(plain("close_stream")));
                 for (id, operation, _) in stream.queue {
@@ -502,7 +502,7 @@ impl Stream {
 }
 
 impl Operation {
-    /// Returns its result if its stream failed to open, or is closed.
+    /// Returns the operation's result for a stream that is closed or failed to open.
     fn without_stream(self) -> Result<Bytes, Refusal> {
         match self {
             Self::Run(_, Then::CloseStream) => Ok(plain("close_stream")),

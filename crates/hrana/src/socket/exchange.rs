@@ -16,7 +16,7 @@ use crate::refusal::of_request;
 use crate::run_requests::write_response;
 use crate::wire::Refusal;
 
-/// Room for what a response has around its value.
+/// Extra buffer capacity for the JSON envelope around a response's value.
 pub(super) const AROUND_BYTES: usize = 64;
 
 /// What the requests of a connection have in common, from one `hello` to the next.
@@ -44,7 +44,7 @@ impl Client {
         let run = async { job.run(&RequestOptions::read(&head.headers)?).await };
         let refuse = |failure: &_| Reply::Http(of_request(failure));
         let reply = gateway.answer_as(refuse, caller, head, run).await;
-        // Only an answer says that the transaction is still unused. Without one, it must not begin again and lack this work.
+        // The request may have used the transaction, so forbid restarting it unless the response's baton allows that.
         baton.state.unused = None;
         match (reply, work) {
             (Reply::Message(result, next), Work::Message(request)) => {
@@ -64,7 +64,7 @@ impl Client {
     }
 }
 
-/// The answer of `pipeline`, or the first line of that of `cursor`.
+/// The response of `pipeline`, or the first line of the response of `cursor`.
 #[derive(Deserialize)]
 struct Answer<'a> {
     baton: Option<String>,
@@ -79,7 +79,7 @@ struct Outcome<'a> {
     error: Option<Refusal>,
 }
 
-/// Reads an answer, and takes its baton.
+/// Parses a response, and updates `baton` from it.
 fn read<'a>(json: &'a [u8], baton: &mut Baton) -> Result<Vec<Outcome<'a>>, Refusal> {
     let answer: Answer<'_> = serde_json::from_slice(json).map_err(|_| broken())?;
     let next = answer.baton.as_deref().map(baton::read).transpose();

@@ -60,7 +60,7 @@ async fn a_node_that_is_behind_sends_the_leaders_dump() {
     leader.node.script_exports([Reply::Answer(TABLE)]);
     let behind = Double::following(&leader.base);
     behind.forward_all();
-    // A node without tokens takes no other names of hosts than its own.
+    // Set a token, because a node without tokens rejects foreign `Host` headers.
     let tokens = |config: &mut GatewayConfig| config.keyring.set_tokens(vec!["secret".to_owned()]);
     let behind = Server::start_with(behind, tokens).await;
     let ask = behind.get("/dump?preserve_row_ids=true");

@@ -1,4 +1,4 @@
-//! What the statements of libSQL's clients come to at the node, and what its answers come to.
+//! How Hrana requests of libSQL's clients map to node calls, and the node's answers to Hrana responses.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ const RESULT: &str = concat!(
     r#""replication_index":null,"rows_read":0,"rows_written":1,"query_duration_ms":0}"#,
 );
 
-/// Results of so many statements.
+/// Results of `count` statements.
 pub(crate) fn results(count: usize) -> Bytes {
     format!("[{}]", vec![RESULT; count].join(",")).into()
 }
@@ -32,7 +32,7 @@ async fn pipeline(server: &Server, token: &str, requests: &Value) -> Value {
     got.json()
 }
 
-/// The first read of a token goes to the leader, which has everything; later ones rest on what was seen then.
+/// A token's first read goes to the leader. Its later reads use the bookmark of that answer.
 #[tokio::test]
 async fn reads_are_as_fresh_as_what_their_token_has_seen() {
     let server = Server::leading().await;
@@ -47,7 +47,7 @@ async fn reads_are_as_fresh_as_what_their_token_has_seen() {
     assert_eq!(reads, [first, seen, first]);
 }
 
-/// A database that was set back, or made anew, must not lock out those who saw more of it.
+/// A database that was rewound or recreated must not lock out clients that saw a later state.
 #[tokio::test]
 async fn a_state_that_is_lost_is_forgotten_unless_the_client_named_it() {
     let server = Server::leading().await;
@@ -110,7 +110,7 @@ async fn a_program_is_one_request_to_the_node_and_other_steps_are_one_each() {
     }
 }
 
-/// What may have been committed is no rollback, and nothing is done again because of it.
+/// A commit with an unknown outcome is not reported as a rollback, and nothing is run again.
 #[tokio::test]
 async fn a_commit_of_unknown_outcome_does_not_look_like_a_rollback() {
     let server = Server::leading().await;
@@ -159,14 +159,14 @@ async fn the_parts_of_a_request_have_names_that_follow_from_its_own() {
     assert_eq!(names[..2], names[2..]);
 }
 
-/// Posts to a stream. The status and the answer.
+/// Continues the Hrana stream of `baton`. Returns the status and the response.
 async fn go_on(server: &Server, baton: &Value, requests: &Value) -> (u16, Value) {
     let body = json!({ "baton": baton, "requests": requests }).to_string();
     let got = server.post("/db/shop/v2/pipeline", body).await;
     (got.status.as_u16(), got.json())
 }
 
-/// The baton names the transaction and counts its turns; nothing else goes on with it.
+/// The baton identifies the transaction and numbers its requests. Only the current baton continues it.
 #[tokio::test]
 async fn a_transaction_continues_under_its_id_step_by_step() {
     let server = Server::leading().await;
@@ -200,7 +200,7 @@ async fn a_transaction_continues_under_its_id_step_by_step() {
     assert_eq!(abandoned, [], "the other request goes on with it");
 }
 
-/// What was meant for a transaction must not happen without it, however late its client learns that it is gone.
+/// The statements of an aborted transaction must not run outside it, however late its client notices the abort.
 #[tokio::test]
 async fn a_transaction_that_was_taken_away_fails_until_its_client_ends_it() {
     let server = Server::leading().await;
@@ -225,7 +225,7 @@ async fn a_transaction_that_was_taken_away_fails_until_its_client_ends_it() {
     assert_eq!((status, server.node.executed().len()), (200, 1));
 }
 
-/// Of a COMMIT that may have happened nobody may hear that it was rolled back, nor is any of it done again.
+/// A COMMIT with an unknown outcome must not be reported as rolled back, and no statement is run again.
 #[tokio::test]
 async fn an_open_transaction_whose_commit_is_unknown_is_not_said_to_be_undone() {
     let server = Server::leading().await;
@@ -242,7 +242,7 @@ async fn an_open_transaction_whose_commit_is_unknown_is_not_said_to_be_undone() 
     assert_eq!(server.node.taken().0.len(), 2);
 }
 
-/// To an embedded replica a 400 that names a generation is no failure: only an answer to a sound question has one.
+/// An embedded replica does not treat a 400 with a generation as an error. So only valid requests may get a generation.
 #[tokio::test]
 async fn questions_of_embedded_replicas_that_make_no_sense_are_refused() {
     let server = Server::leading().await;
@@ -272,7 +272,7 @@ async fn questions_of_embedded_replicas_that_make_no_sense_are_refused() {
     assert_eq!(nameless.status.as_u16(), 404);
 }
 
-/// At stake: each try of a client would leave a thread behind that copies a whole database into the spool.
+/// Otherwise each retry of a client would leak a thread that copies the whole database into the spool.
 #[tokio::test]
 async fn a_copy_for_an_embedded_replica_ends_with_its_request() {
     let server = Server::leading().await;

@@ -1,4 +1,4 @@
-//! WebSockets stay within the bounds on connections and messages, and learn why they are closed.
+//! WebSockets obey the limits on connections and messages, and their close frames give the reason.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
 const MESSAGE_BYTES_MAX: usize = 100_000;
 
-/// Starts a server with one place for connections that are not sockets.
+/// Starts a server that allows `sockets_max` WebSockets and one other connection.
 async fn start(sockets_max: usize) -> Server {
     let mut serving = within(|sizes| (sizes.connections, sizes.sockets) = (1, sockets_max));
     // A stop that waited for a socket would outlast the test.

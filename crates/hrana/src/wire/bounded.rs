@@ -1,4 +1,4 @@
-//! Readers for the parts of a request that could take many times their bytes in memory.
+//! Bounded deserializers for the parts of a request that could take many times their size in memory.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use super::{Request, Step};
 
 /// Parsing stops at this many statements. Up to here a request is read whole, and its refusal has the exact count.
 const STATEMENTS_READ_MAX: usize = 100_000;
-/// How the error for that begins.
+/// The prefix of the error message for too many statements.
 const TOO_MANY: &str = "the request has more than";
 
 /// Returns whether parsing stopped because the request has too many statements.
@@ -32,7 +32,7 @@ pub(super) fn steps<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Step>, D::
     from.deserialize_seq(Statements(|_| 1))
 }
 
-/// Reads a list. The function counts the statements of one element.
+/// Deserializes a list with a limit on its statements. The function counts the statements of one element.
 struct Statements<T>(fn(&T) -> usize);
 
 impl<'de, T: Deserialize<'de>> Visitor<'de> for Statements<T> {

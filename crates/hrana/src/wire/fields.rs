@@ -14,7 +14,7 @@ use super::{
     Argument, Batch, Condition, Message, NamedArgument, Request, SocketRequest, Stmt, Text,
 };
 
-/// Takes padding and its absence.
+/// Accepts base64 with or without padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),

@@ -1,10 +1,10 @@
 //! Calls a named statement over HTTP.
 //!
-//! A GET is a watched query at the node that was asked. A POST is a transaction at the leader, because an old copy could fail a
+//! A GET is a watched query at the receiving node. A POST is a transaction at the leader, because a stale copy could fail a
 //! `require`. Either starts over if its definition turns out to be outdated.
 //!
-//! Trap: the retry of a committed write must succeed, even if a migration has removed its statement or changed its arguments. So
-//! a write with a request id is refused only after the table of requests was asked.
+//! Trap: the retry of a committed write must succeed, even if a migration has removed its statement or changed its arguments. So a
+//! write with a request id is refused only after a lookup in the request table.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -40,7 +40,7 @@ use super::{Visit, failure, read_body};
 use crate::api::{LiveGateway, Shared};
 use crate::watch::get::{self, CacheControl};
 
-/// Watched queries have the same bound.
+/// The size limit of a result, the same as for watched queries.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// The answer to a write whose rows are too large, or were not kept for its retry.
 const WITHOUT_ROWS: &str = r#"{"columns":[],"rows":[],"rows_omitted":true}"#;
@@ -106,7 +106,7 @@ pub(crate) async fn run(
     with_claims(&app, failure::answer(gateway, caller, &head, work).await)
 }
 
-/// Names the claims that the app reads. A client needs them most when its token has expired.
+/// Adds a header that lists the claims the app reads. A client needs them most when its token has expired.
 fn with_claims(app: &App, mut response: Response) -> Response {
     let claims = HeaderValue::from_str(&app.claims_json).expect("printable ASCII");
     response.headers_mut().insert(CLAIMS, claims);
@@ -115,7 +115,7 @@ fn with_claims(app: &App, mut response: Response) -> Response {
 
 /// Returns the arguments of a GET, and sets its contract.
 fn read_url(head: &Parts, options: &mut RequestOptions) -> Result<Bytes, Failure> {
-    /// A misspelt `after` would silently give an old answer.
+    /// Unknown parameters are rejected, because a misspelt `after` would silently return stale data.
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Parameters {
@@ -140,18 +140,18 @@ struct Call<'r> {
     is_post: bool,
 }
 
-/// A definition with its values.
+/// A statement definition with its arguments bound.
 enum Bound<'d> {
     Read(Statement),
     Write(Transaction<'d>),
 }
 
-/// Charges a try that has failed, or whose client has hung up. Neither says how long SQLite has worked.
+/// A guard that charges elapsed time to the user if an attempt fails or is cancelled, as its SQL time is then unknown.
 struct Unfinished<'u> {
     account: Option<&'u Account>,
     begun: Instant,
     sql_time: Duration,
-    /// The writer does not stop when the client leaves.
+    /// Charge the full time limit, because a write keeps running after its client disconnects.
     may_run_on: bool,
 }
 
@@ -333,7 +333,7 @@ impl Call<'_> {
         }
         let rows = match last_rows(&answer.results).filter(|rows| rows.len() <= ANSWER_BYTES_MAX) {
             Some(rows) => rows,
-            // It has taken effect, so it must not look like a failure.
+            // The write has committed, so omit the rows instead of returning an error.
             None if answer.repeated || answer.tally.wrote => WITHOUT_ROWS,
             None => {
                 return Err(Failure::too_large(format!(

@@ -1,7 +1,7 @@
-//! Finds the definition of a name in a database's view.
+//! Looks up the definition of a named statement in a database's view of definitions.
 //!
-//! The last one that was found for an app and a name is kept as a guess for all of the app's databases. A wrong guess costs only
-//! a second try, because its precondition fails. But no call may be refused for a guess.
+//! The last definition found for an app and a name is cached as a guess for all of the app's databases. A wrong guess fails its
+//! precondition, and only costs a retry. A call must never be refused on the basis of a guess.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use tracing::warn;
 
 use crate::api::LiveGateway;
 
-/// The guesses are dropped when their sources have this size.
+/// The cache is cleared when the source text of its definitions reaches this size.
 const SOURCE_BYTES_MAX: usize = 1 << 20;
-/// A call or a watch gives up when so many definitions in a row were outdated.
+/// A call or a watch fails after this many consecutive attempts with an outdated definition.
 pub(super) const TRIES_MAX: usize = 4;
 
 /// A definition, ready to run.
@@ -33,7 +33,7 @@ pub(super) struct Known {
 pub(super) enum LookedUp {
     /// The bookmark names a state that has this definition.
     Found(Arc<Known>, Bookmark),
-    /// This is the caller's answer.
+    /// No usable definition exists. Holds the error for the client.
     Missing(Failure),
     Forward(Why),
 }
@@ -45,9 +45,10 @@ pub(super) struct Definitions(RwLock<Guesses>);
 struct Guesses {
     /// The keys are the app, and then the name.
     all: HashMap<String, HashMap<String, Arc<Known>, RandomState>, RandomState>,
-    /// The size of all sources that were added since it was last emptied.
+    /// The total size of the source text added since the cache was last cleared.
     bytes: usize,
-    /// The sources of which the log has warned. Databases with different definitions replace each other's guess all the time.
+    /// Sources already warned about. Databases with different definitions keep replacing each other's cache entry, which would repeat
+    /// the warning.
     warned_of: HashSet<String, RandomState>,
 }
 
@@ -56,7 +57,7 @@ impl Definitions {
         self.0.read().all.get(&user.app.name)?.get(name).cloned()
     }
 
-    /// Logs a `require` that cannot fail. Its definition is released, so it runs all the same.
+    /// Warns once about a `require` that cannot fail. The definition is already deployed, so it still runs.
     fn warn_of_guard(&self, user: &User, database: DatabaseId, definition: &Definition) {
         let flaw = GuardFlaw::AlwaysReturnsRow;
         let step = definition
@@ -161,7 +162,7 @@ pub(super) async fn look_up(
     Ok(LookedUp::Found(known, answer.bookmark))
 }
 
-/// Reads through the node's watched queries, within the user's time.
+/// Runs a read through the node's watched queries, within the user's SQL time limit.
 pub(super) async fn read(
     gateway: &LiveGateway,
     user: &User,

@@ -1,4 +1,4 @@
-//! Decides what an end user learns of a failure.
+//! Redacts errors for end users.
 //!
 //! SQLite's errors may quote other users' rows, and the node's may name its peers or its load. So a user gets a fixed text, unless
 //! the failure is about the user's own request. The node logs SQLite's text with the request's id.
@@ -20,7 +20,7 @@ use tracing::warn;
 use crate::api::LiveGateway;
 
 const LOG_PAUSE_MS: u64 = 100;
-/// SQLite's text may quote a user's arguments.
+/// Logged errors are truncated to this length, because SQLite's message may quote a user's arguments.
 const LOG_CHARS_MAX: usize = 300;
 
 /// When a failed statement was last logged, in milliseconds since 1970. Users must not be able to flood the log.
@@ -34,7 +34,7 @@ pub(crate) fn no_token() -> Failure {
     )
 }
 
-/// Returns a failure as a user may see it. Doing that twice changes nothing.
+/// Redacts a failure for an end user. Idempotent.
 pub(crate) fn for_user(gateway: &LiveGateway, failure: Failure) -> Failure {
     use FailureKind::*;
 
@@ -65,7 +65,7 @@ fn is_conflict(failure: &Failure) -> bool {
     has_code(failure, "CONSTRAINT")
 }
 
-/// SQLite's code is the last part of the message. Users' text may stand before it.
+/// Whether a failure has this SQLite error code. Checks the end of the message, as user text may come earlier.
 fn has_code(failure: &Failure, wanted: &str) -> bool {
     let code = failure.message.rsplit_once(": SQLITE_");
     failure.kind == FailureKind::Sql && code.is_some_and(|(_, code)| code.starts_with(wanted))

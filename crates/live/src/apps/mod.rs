@@ -1,14 +1,14 @@
 //! The routes of apps, by which end users reach a database. `tidemark_apps` has the steps of a call.
 //!
-//! A request becomes a [`Visit`] when its token is verified and its user's account has admitted it. From then on it is routed
-//! like any other, with the right to write one database. A node that gets it forwarded verifies and counts it again.
+//! A request becomes a [`Visit`] when its token is verified and its user's account has admitted it. From then on it is routed like
+//! any other, with the right to write one database. A node that receives a forwarded request verifies and counts it again.
 //!
 //! | module | holds |
 //! |---|---|
 //! | [`call`] | reads and writes over HTTP |
 //! | [`subscription`] | live queries; their socket is that of `watch::live` |
-//! | [`definitions`] | finding a name in the database |
-//! | [`failure`] | what a user may learn of a failure |
+//! | [`definitions`] | looking up named statements |
+//! | [`failure`] | redacting errors for users |
 //! | [`tokens`] | the cache of verified tokens |
 
 pub(crate) mod call;
@@ -47,7 +47,7 @@ use crate::api::{LiveGateway, Shared};
 /// A user who is over a limit waits this long for the refusal. A client that retries at once would otherwise keep a core busy.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
 
-/// The apps of a node, and what it keeps for their users.
+/// The apps of a node, with the caches of user tokens and statement definitions.
 #[derive(Default)]
 pub(crate) struct AppState {
     apps: Apps,
@@ -131,7 +131,7 @@ impl Visit {
     }
 }
 
-/// Creates the user's database from the app's template, unless it exists. The node that a user has asked sends this to the leader.
+/// Creates the user's database from the app's template, unless it exists. The user's node sends this to the leader.
 pub(crate) async fn ensure_database(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let visit = match async { Visit::begin(&gateway, &paths::variables(path)?, &head).await }.await
@@ -142,9 +142,9 @@ pub(crate) async fn ensure_database(gateway: Shared, path: NamePath, request: Re
     let caller = &visit.caller(&gateway, Route::Create, &head);
     let work = async {
         let mut options = RequestOptions::read_open_ended(&head.headers)?;
-        // Another user could choose the same id, and creating twice does no harm.
+        // Ignore the request id: another user could choose the same one, and creation is idempotent.
         options.request = None;
-        // Users must not be able to fill the audit trail.
+        // Skip the audited operation if the database exists, so that users cannot fill the audit trail.
         if is_known(&gateway, &visit.user.database, &options).await? {
             return Ok(envelope::success(&json!({ "created": false }), None));
         }
@@ -158,7 +158,7 @@ pub(crate) async fn test_token(gateway: Shared, path: NamePath, request: Request
     let (head, body) = request.into_parts();
     let work = async {
         let app = gateway.apps.find(&paths::variables(path)?)?;
-        // The request of a page that is allowed has lost this header.
+        // `Origin` was already stripped from requests of allowed origins, so this origin is not allowed.
         if head.headers.contains_key(ORIGIN) {
             return Err(Failure::new(
                 FailureKind::Forbidden,
@@ -174,7 +174,7 @@ pub(crate) async fn test_token(gateway: Shared, path: NamePath, request: Request
     }
 }
 
-/// Reads a body within the bound on arguments. Unlike those of servers, it may not be compressed.
+/// Reads a body up to the size limit for arguments. Unlike on other routes, it may not be compressed.
 async fn read_body(body: Body, options: &RequestOptions) -> Result<Bytes, Failure> {
     let read = options
         .deadline

@@ -1,8 +1,8 @@
-//! Turns the names that a user watches into the queries that the node runs.
+//! Resolves the named statements that a user watches to the queries that the node runs.
 //!
-//! When a migration changes a definition, its precondition ends the node's watch. This wrapper then looks the name up and watches
-//! again, with the ETag that the client has. It asks the node for no state meanwhile, and the node holds its states until that
-//! watch is answered. So the client notices nothing but new rows, and no state vouches for the answer of an outdated definition.
+//! When a migration changes a definition, its precondition fails and ends the node's watch. This wrapper then looks the name up and
+//! watches again, with the client's ETag. It polls no updates meanwhile, and the node withholds them until the new watch has a
+//! result. So the client only sees new rows, and no update presents the result of an outdated definition as current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::api::LiveGateway;
 #[debug("NamedQueries({inner:?})")]
 pub(crate) struct NamedQueries {
     gateway: Arc<LiveGateway>,
-    /// Renewed tokens have the same claims and the same account.
+    /// Not replaced on token renewal, since a renewed token has the same claims and account.
     user: Arc<User>,
     database: DatabaseId,
     inner: Box<dyn Subscription>,
@@ -33,18 +33,18 @@ pub(crate) struct NamedQueries {
     unknown: BTreeSet<u64>,
     /// The newest bookmark that the client has asked for.
     floor: Option<Bookmark>,
-    /// What the user's account counts for the answers of this socket.
+    /// The bytes charged to the user's account for this socket's query results.
     held_bytes: usize,
 }
 
 struct Named {
-    /// Its `etag` follows the answers.
+    /// The client's watch. Its `etag` is updated with each result.
     watch: Watch,
-    /// How often it was outdated since its last answer.
+    /// How many times the definition was found outdated since the last result.
     tries: usize,
 }
 
-/// Returns the message by which nodes and [`NamedQueries`] know the watch of a name.
+/// Builds the watch message for a named statement, in the form that nodes and [`NamedQueries`] expect.
 pub(crate) fn message(id: u64, name: String, arguments: Option<&RawValue>) -> WatchMessage {
     let params = vec![arguments.map_or("", RawValue::get).into()];
     WatchMessage {
@@ -55,7 +55,7 @@ pub(crate) fn message(id: u64, name: String, arguments: Option<&RawValue>) -> Wa
     }
 }
 
-/// Returns about the processor time that it takes to copy, encrypt and send an answer.
+/// Estimates the CPU time to copy, encrypt and send a response.
 pub(crate) fn time_to_send(bytes: usize) -> Duration {
     Duration::from_nanos(2 * bytes as u64)
 }
@@ -79,7 +79,7 @@ impl NamedQueries {
         })
     }
 
-    /// Gives the node a watch under this definition. Its first answer is at `after` or later.
+    /// Starts a watch on the node with this definition. Its first result is at `after` or later.
     fn begin(&mut self, id: u64, known: &Known, after: Option<Bookmark>) -> Result<(), Failure> {
         let named = &self.watches[&id].watch;
         let [Value::Text(arguments)] = &named.statement.params[..] else {
@@ -95,7 +95,7 @@ impl NamedQueries {
             payer: Some(self.user.account.clone()),
             after,
             every: known.definition.every,
-            // Rounds limit a run's processor time. By the clock, a short stall of the node would end the watch.
+            // Reruns after writes already have a CPU limit. A wall-clock limit would end the watch on a short stall.
             run_max: match known.definition.every {
                 Some(_) => Some(definitions::sql_time(&self.gateway, &self.user)),
                 None => named.run_max,
@@ -104,7 +104,7 @@ impl NamedQueries {
         })
     }
 
-    /// Looks up the name of a watch, and begins it. Returns why another node must do that, if one must. It is cancel-safe.
+    /// Looks up a watch's definition and starts it, or returns why it must be forwarded. Cancel-safe.
     async fn look_up(&mut self, id: u64) -> Result<Option<Why>, Failure> {
         let named = &self.watches[&id].watch;
         let mut options = RequestOptions::read(&HeaderMap::new())?;
@@ -164,7 +164,7 @@ impl Subscription for NamedQueries {
 
     async fn next(&mut self) -> Update {
         loop {
-            // The end of the socket ends the runs that cost so much.
+            // If the user is over the time limit, close the socket to stop its expensive queries.
             if let Err(failure) = self.user.account.check_time() {
                 return Update::Failed(failure);
             }

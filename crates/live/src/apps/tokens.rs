@@ -1,4 +1,4 @@
-//! Remembers the tokens of users that were verified, so that a call seldom costs a signature.
+//! Caches verified user tokens, so that a call seldom needs a signature check.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use tidemark_apps::App;
 use tidemark_gateway::access::Credential;
 use tidemark_protocol::Failure;
 
-/// When a generation has taken this much memory, the one before it is dropped.
+/// When the current cache generation reaches this size, the previous one is dropped.
 const GENERATION_BYTES_MAX: usize = 4 << 20;
-/// About the memory of a user, besides the copies of the token and its claims.
+/// The approximate size of a cache entry, excluding the copies of the token and its claims.
 const ENTRY_BYTES: usize = 1024;
 
 type Generation = HashMap<Box<str>, Credential, RandomState>;
@@ -46,7 +46,7 @@ impl VerifiedTokens {
         }
         table.new_bytes += ENTRY_BYTES + 3 * token.len();
         table.new.insert(token.into(), credential.clone());
-        // Others need not wait while its memory is freed.
+        // Release the lock before freeing the evicted generation.
         drop((table, dropped));
         Ok(credential)
     }

@@ -212,7 +212,7 @@ async fn removal_of_a_key_ends_only_the_watches_that_it_has_signed() {
         let token = key.sign_query(&Claims::default(), &claim);
         json!({ "type": "watch", "id": id, "sql": "SELECT 1", "token": token })
     });
-    // The refusal of the last one shows that the node has taken the others.
+    // The error for the last watch shows that the node has accepted the earlier ones.
     let mut socket = open(&server, watches.chain([watch(2, 0)])).await;
     assert_eq!(next(&mut socket).await["id"], 2);
     trust(&keys[..1]);

@@ -160,7 +160,7 @@ async fn replica_relays_until_its_own_buffer_begins_and_again_when_it_falls_out(
     );
 }
 
-/// Passes bytes on to `server`. It damages an answer that has a `#`, and goes silent at a `~`.
+/// A TCP proxy to `server`. It corrupts a response that contains `#`, and stalls at a `~`.
 pub(crate) async fn faulty_link(server: &Server) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -184,7 +184,7 @@ pub(crate) async fn faulty_link(server: &Server) -> String {
     url
 }
 
-/// Bytes may still be on their way, so the time passes in steps.
+/// Advances the clock until `is_done`, in steps, because bytes may still be in flight.
 pub(crate) async fn pass_time_until(mut is_done: impl FnMut() -> bool) {
     for _ in 0..1000 {
         if is_done() {

@@ -1,7 +1,7 @@
-//! Bounds the memory of the large messages that subscribers have not taken yet.
+//! Bounds the memory of the large messages that subscribers have not received yet.
 //!
-//! A connection takes such a message in small pieces, so its own buffers stay small. When the backlog is full, it drops its
-//! oldest messages. Their connections are cut, and the clients resume. So slow clients hold up no others.
+//! A connection sends such a message in small pieces, so its own buffers stay small. When the backlog is full, it drops its oldest
+//! messages. Their connections are cut, and the clients resume. So slow clients hold up no others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Backlog {
         })))
     }
 
-    /// Keeps a message until its pieces are dropped, or newer messages need the room.
+    /// Stores a message until the returned `Pieces` is dropped, or newer messages evict it.
     pub(super) fn keep(&self, message: Bytes) -> Pieces {
         let (mut table, size) = (self.0.lock(), message.len());
         let reserved = table.memory.reserve_anyway(Holder::NODE, size);

@@ -1,7 +1,7 @@
-//! The route `changes`, and a stream of changes that outlives its sources.
+//! The route `changes`, and a change stream that fails over between sources: this node, or a relay from a leader.
 //!
-//! The stream keeps the cursor of the last message that it has passed on, and every new source begins there. All nodes derive
-//! the same changes, so the consumer sees no gap and no double.
+//! The stream keeps the cursor of the last message that it has sent, and every new source resumes there. All nodes derive the same
+//! changes, so the consumer sees no gaps or duplicates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -
     response
 }
 
-/// Returns what the request asks for, and whether it wants Debezium's rows without the messages around them.
+/// Parses the request, and whether to send Debezium's rows without the messages around them.
 pub(super) fn parameters(head: &Parts) -> Result<(ChangesRequest, bool), Failure> {
     #[derive(Deserialize)]
     struct Layout {
@@ -85,9 +85,9 @@ pub(super) fn parameters(head: &Parts) -> Result<(ChangesRequest, bool), Failure
 
 #[derive(Clone)]
 struct Wanted {
-    /// Its `since` follows the messages.
+    /// The client's request. Its `since` advances with each message sent.
     request: ChangesRequest,
-    /// Where this node has said that it can take over.
+    /// The bookmark from which this node can serve the stream itself instead of relaying it.
     returns_at: Arc<Mutex<Option<Bookmark>>>,
 }
 
@@ -238,7 +238,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the database if the stream is relayed, stands between two transactions, and should try this node now.
+    /// Returns the database if a relayed stream is between two transactions, and should now try switching to this node.
     fn may_return(&mut self) -> Option<DatabaseId> {
         let request = &self.wanted.request;
         let (Some(Found::There(_)), Since::Cursor(cursor)) = (&self.source, request.since) else {
@@ -255,7 +255,7 @@ impl Consumer {
         self.search.may_return(reached.is_some())
     }
 
-    /// Replaces the relay, but only once this node has delivered. Until then, nothing has changed.
+    /// Switches from the relay to a local stream, but only once that stream has delivered a message.
     async fn take_over(&mut self, database: DatabaseId) -> Option<Message> {
         let mut stream = self
             .wanted

@@ -1,10 +1,10 @@
-//! Reads by GET, which caches may keep.
+//! Serves queries over GET, so that HTTP caches can store the results.
 //!
 //! The node's watched queries have the answer and its ETag. This module checks the token, routes the request like any
 //! other read, and tells caches what they may do ([`cache_control`]).
 //!
-//! Trap: a shared cache knows only the URL. So an answer is public only if the URL alone has selected it and has allowed it.
-//! Otherwise one client could choose by a header what all others get.
+//! Trap: a shared cache keys only on the URL. So a response is public only if the URL alone determines and authorizes it. Otherwise
+//! one client could choose by a header what all others get.
 //!
 //! The ETag is weak: it names the rows, however they are compressed.
 
@@ -43,8 +43,8 @@ use self::parameters::{Parameters, Query};
 use super::tokens::check_restrictions;
 use crate::api::{LiveGateway, Shared};
 
-/// Carries `Cache-Control` between nodes. Any client can ask as a node does, and no cache must keep what it then gets: the
-/// answer may be compressed in a way that only nodes undo.
+/// Carries `Cache-Control` between nodes. Any client can imitate a node's request, and that response must not be cached: it may be
+/// compressed in a way that only nodes decode.
 const NODE_CACHE_CONTROL: HeaderName = HeaderName::from_static("tidemark-cache-control");
 /// How long a client should wait if this node cannot serve it at all.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
@@ -72,7 +72,7 @@ pub(crate) async fn run(
     let mut query = parameters.parse(&head, gateway.admission.limits());
     let credential = match &mut query {
         Ok(query) => credential.for_query(&mut query.statement),
-        // The request gets no further than to hear of its mistake.
+        // Safe without checking the query: the request only gets its parse error.
         Err(_) => credential.for_its_database(),
     };
     let caller = &gateway
@@ -231,7 +231,7 @@ impl Get<'_> {
         let answer = ReadAnswer {
             body: Body::from_results(&answer.results)?,
             bookmark: answer.bookmark,
-            // Neither matters: the answer is private, and a cache must ask before each use.
+            // Neither flag matters: the response is private, and a cache must revalidate it before each use.
             is_volatile: false,
             has_jurisdiction: false,
             tally: answer.tally,
@@ -286,7 +286,7 @@ pub(crate) fn suits_a_copy(options: &RequestOptions) -> bool {
 /// Returns the rows, or 304 if the client has them.
 pub(crate) fn respond(head: &Parts, answer: ReadAnswer, control: CacheControl) -> Response {
     let Body { json, etag } = answer.body;
-    // After a 304 without a lifetime, nginx would give its copy the old lifetime once more.
+    // Never send a 304 with `no-store`: nginx would renew its cached copy for the old lifetime.
     let mut response = if control != CacheControl::NoStore && client_has(head, etag) {
         let mut response = Response::default();
         *response.status_mut() = StatusCode::NOT_MODIFIED;

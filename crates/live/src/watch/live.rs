@@ -32,14 +32,14 @@ use super::message::Message;
 use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
 use crate::api::{LiveGateway, Shared};
 
-/// The id in the answers of a stream for one query.
+/// The watch id in the messages of a single-query stream.
 const ONLY_ID: u64 = 1;
 
 pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (mut head, _) = request.into_parts();
     let upgrade = Upgrade::of(&mut head).await.ok();
     let mut credential = gateway.credential(&head);
-    // A browser sends its token in a message, and could not see why its upgrade was refused.
+    // Accept the upgrade without a token: a browser sends it in a message, and cannot see why an upgrade failed.
     let awaits_token = upgrade.is_some()
         && !head.headers.contains_key(AUTHORIZATION)
         && !head.headers.contains_key(FORWARDED_BY)
@@ -87,7 +87,7 @@ async fn begin(
         if let ReadContract::Bookmark(session) = options.read {
             watch.after.get_or_insert(session);
         }
-        // The source checks this too, but a refusal need not wait for one.
+        // Check the query and the token early, so that a refusal need not wait until a source node is found.
         let mut statement = watch
             .parse(watches.form, &gateway.admission.limits().query)?
             .statement;
@@ -143,7 +143,7 @@ async fn one_query(
     ))
 }
 
-/// Returns the query and the form of values that the URL names.
+/// Parses the query and the value encoding from the URL.
 pub(super) fn parameters(
     head: &Parts,
 ) -> Result<(Option<WatchMessage>, Option<ValueForm>), Failure> {
@@ -169,7 +169,7 @@ pub(super) fn parameters(
         sql,
         params,
         after: resumed.map(|it| it.bookmark).or(url.after),
-        // A client that resumes may have got other rows since it wrote the URL.
+        // Ignore the URL's ETag on resume: the client may have received newer rows since.
         etag: url.etag.filter(|_| resumed.is_none()),
         patch: url.patch,
         every: url.every,

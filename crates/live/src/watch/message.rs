@@ -12,17 +12,17 @@ use tidemark_protocol::{Bookmark, Failure};
 pub(super) type Messages = BoxStream<'static, Message>;
 
 pub(super) enum Message {
-    /// A `changes` or a `state`, as its source wrote it.
+    /// A `changes` or `state` message, as its source serialized it.
     Data {
         json: Bytes,
         /// The subscriber resumes from here.
         cursor: Cursor,
-        /// The watches that a `state` answers.
+        /// The id and ETag of each watch that has a result in a `state` message.
         etags: Vec<(u64, ETag)>,
     },
     Stale(String),
     End(Cursor),
-    /// With an id, only that watch has ended.
+    /// An error. With an id it ends only that watch, and otherwise the whole subscription.
     Error(Option<u64>, Failure),
 }
 

@@ -1,12 +1,12 @@
-//! The routes that tell when data changes: the stream of rows, live queries, and reads that caches may keep.
+//! The routes that report data changes: the stream of rows, live queries, and reads that caches may keep.
 //!
 //! A subscriber of [`changes`] or [`live`] keeps its connection across moves and elections, and while copies come and go:
 //!
-//! 1. [`tokens`] counts it for its token, and ends it when that is no longer valid.
+//! 1. [`tokens`] counts the subscriber against its token, and ends it when the token is no longer valid.
 //! 2. [`search`] finds its source: this node's copy, or a [`relay`] from the leader. A relayed request is not relayed again.
-//! 3. It takes a message from the source whenever its client can take one, and notes how to resume after it.
+//! 3. The subscriber polls the source whenever its client is ready for a message, and records how to resume after it.
 //! 4. When the source ends, it searches again. If that takes long, the client gets `stale`.
-//! 5. While it is relayed, it tries this node now and then.
+//! 5. While it is relayed, it periodically tries to switch back to this node.
 
 pub(crate) mod backlog;
 pub(crate) mod changes;
@@ -18,7 +18,7 @@ pub(crate) mod response;
 mod search;
 pub(crate) mod tokens;
 
-/// Reads a query string of both routes, a message of a client, and one of the leader.
+/// Parses `bytes` as the query string of `changes` and `live`, as a client's message, and as a leader's message.
 pub(crate) fn fuzz(bytes: &[u8]) {
     use tidemark_protocol::live::ClientMessage;
 

@@ -1,11 +1,12 @@
 //! The connection over which a node gets one subscriber's messages from the leader.
 //!
-//! It uses the routes of clients: JSON lines for changes, and a WebSocket for live queries. Between nodes, each line and
-//! each message ends with its CRC in eight hex digits, and the leader sends an empty one every [`KEEPALIVE_INTERVAL`].
-//! Damage and silence count as a lost source, so the subscriber continues after its last good message.
+//! It uses the routes of clients: JSON lines for changes, and a WebSocket for live queries. Between nodes, each line and each message
+//! ends with its CRC in eight hex digits, and the leader sends an empty one every [`KEEPALIVE_INTERVAL`]. Corruption and timeouts
+//! count as a lost source, so the subscriber continues after its last good message.
 //!
-//! So does `stale`, because another node may lead by now. But a source that is stale from the start is the best that a search has
-//! just found. It is kept for one heartbeat, or all subscribers would keep reconnecting to a cell without a majority.
+//! A `stale` message also counts as a lost source, because another node may lead by now. But a source that is stale from the start is
+//! the best that a search has just found. It is kept for one heartbeat, or all subscribers would keep reconnecting to a cell without
+//! a majority.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -37,18 +38,18 @@ use crate::api::LiveGateway;
 
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The longest message from the leader. It holds all answers of a socket, or the largest row.
+/// The size limit of a message from the leader. It must fit all results of a socket, or the largest row.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
-/// The longest message to the leader, and the most that may wait to be sent. It holds all watches of a socket.
+/// The size limit of a message to the leader, and of the send buffer. It must fit all watches of a socket.
 pub(super) const REQUEST_BYTES_MAX: usize = 2 << 20;
 const READ_BYTES: usize = 4096;
 const CRC_DIGITS: usize = 8;
 
-/// The receiving end.
+/// The connection on which this node receives one subscriber's messages from the leader.
 pub(super) struct Relay {
     link: Link,
     heard_at: Instant,
-    /// The source has been fresh, or has said `stale` before.
+    /// The next `stale` message ends the relay, because the source was fresh before or has already sent one.
     ends_if_stale: bool,
     _counted: (SocketPermit, Counted),
 }
@@ -65,7 +66,7 @@ enum Link {
 }
 
 impl Relay {
-    /// Takes the leader's answer. Returns the UUID that it names, or its refusal.
+    /// Opens a relay from the leader's response. Returns it with the database's UUID, or the leader's error.
     pub(super) async fn accept(
         gateway: &LiveGateway,
         response: Response,
@@ -106,7 +107,7 @@ impl Relay {
         ))
     }
 
-    /// Queues messages that the leader takes in one step. [`Self::next`] sends them, and reports a failure.
+    /// Queues messages that the leader applies as one batch. [`Self::next`] sends them, and reports a failure.
     pub(super) fn send(&mut self, messages: &[ClientMessage]) {
         let mut bytes = serde_json::to_vec(messages).expect("messages are plain data");
         seal(&mut bytes, 0);
@@ -132,7 +133,7 @@ impl Relay {
 }
 
 impl Link {
-    /// Reads once. Returns a message if that has completed one.
+    /// Reads once, and returns a message if one is now complete.
     async fn read(&mut self) -> Result<Option<Bytes>, Failure> {
         match self {
             Self::Lines { body, line, unread } => {

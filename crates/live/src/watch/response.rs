@@ -1,6 +1,6 @@
 //! Sends messages as the body of a response: server-sent events, or JSON lines.
 //!
-//! The server asks for more only when the client has taken the last, and cuts off a client that takes nothing.
+//! The server polls for more only when the client has read the last message, and disconnects a client that stops reading.
 
 use std::task::Poll;
 use std::time::Duration;
@@ -27,19 +27,19 @@ const EVENTS: &str = "text/event-stream";
 const LINES: &str = "application/x-ndjson";
 /// An `EventSource` that is refused waits at least this long before it tries again.
 const RETRY_WAIT_MIN: Duration = Duration::from_secs(1);
-/// Messages that are ready leave together, up to this size.
+/// Ready messages are batched into one write, up to this size.
 const WRITE_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Framing {
     Events,
     Lines,
-    /// Lines for a node that relays them.
+    /// JSON lines with a CRC each, for a node that relays them.
     Sealed,
 }
 
 impl Framing {
-    /// Returns the first one that the request accepts by name.
+    /// Returns the first framing that the request's `Accept` header names.
     pub(super) fn accepted(head: &HeaderMap) -> Option<Self> {
         header::list(head, ACCEPT).find_map(|it| match it.split(';').next()?.trim() {
             EVENTS => Some(Self::Events),
@@ -48,7 +48,7 @@ impl Framing {
         })
     }
 
-    /// Writes one message. Without `json` it is only a sign of life, which an `EventSource` does not report.
+    /// Writes one message. An empty `json` makes a keepalive, which an `EventSource` does not report.
     fn write(self, out: &mut Vec<u8>, cursor: Option<Cursor>, json: &[u8]) {
         let start = out.len();
         if self == Self::Events {
@@ -78,7 +78,7 @@ impl Framing {
         is_last
     }
 
-    /// Like [`Self::write_message`], but writes only Debezium's rows and a final error: its readers know nothing else.
+    /// Like [`Self::write_message`], but writes only Debezium's rows and a final error: Debezium's consumers accept nothing else.
     fn write_unwrapped(self, out: &mut Vec<u8>, message: Message) -> bool {
         let failure = match message {
             Message::Data { json, .. } => match self.write_rows(out, &json) {
@@ -117,7 +117,7 @@ impl Framing {
     }
 }
 
-/// Makes the response that carries `messages`. It `unwraps` Debezium's rows if asked to.
+/// Builds the response that streams `messages`. With `unwraps`, it sends bare Debezium rows.
 pub(super) fn streaming(
     backlog: Backlog,
     messages: Messages,
@@ -172,13 +172,13 @@ pub(super) fn streaming(
         // A proxy that compresses or buffers would hold messages back.
         (CACHE_CONTROL, "no-store, no-transform"),
         (HeaderName::from_static("x-accel-buffering"), "no"),
-        // The connection has given back its place among those of queries.
+        // The connection has released its permit for queries, so it must not be reused.
         (CONNECTION, "close"),
     ];
     (headers, Body::from_stream(body)).into_response()
 }
 
-/// Answers a request whose stream cannot begin. Caches may keep a plain 404 or 410, though `last-event-id` has caused it.
+/// Builds the error response for a stream. It is `no-store`, or caches might keep a 404 or 410 that `last-event-id` caused.
 pub(super) fn refusal(failure: &Failure) -> Response {
     // The node may be short of file handles, and an idle connection would keep one.
     let close = (failure.kind == FailureKind::Overloaded).then_some([(CONNECTION, "close")]);
@@ -191,8 +191,8 @@ pub(super) fn refusal(failure: &Failure) -> Response {
         .into_response()
 }
 
-/// Turns a [`refusal`] that may pass into a stream with only that error, if the request asks for server-sent events. An
-/// `EventSource` reconnects after the end of a stream, but gives up for good after any status other than 200.
+/// Turns a transient [`refusal`] into a stream with only that error, if the request asks for server-sent events. An `EventSource`
+/// reconnects after the end of a stream, but gives up for good after any status other than 200.
 ///
 /// Returns whether it has changed the response.
 pub(crate) fn invite_retry(request: &HeaderMap, response: &mut Response) -> bool {
@@ -206,7 +206,7 @@ pub(crate) fn invite_retry(request: &HeaderMap, response: &mut Response) -> bool
     };
     let wait = failure.retry_after.unwrap_or_default().max(RETRY_WAIT_MIN);
     let mut out = format!("retry: {}\n", wait.as_millis()).into_bytes();
-    // By the standard, an event without an id on a new connection makes the client forget its last one.
+    // Repeat the cursor: by the SSE standard, an event without an id on a new connection resets the client's last id.
     let cursor = last_event_id(request).ok().flatten();
     Framing::Events.write(&mut out, cursor, &Message::from(failure).into_json());
     *response.status_mut() = StatusCode::OK;

@@ -1,7 +1,7 @@
 //! Finds the source of a subscriber: this node's copy, or else the leader of the database.
 //!
-//! Each try is routed like any read, so it follows elections and moves. The first source names the database's UUID, and all
-//! later tries ask for that. So a subscriber never continues in another database that has taken the name.
+//! Each attempt is routed like any read, so it follows elections and moves. The first source names the database's UUID, and all later
+//! attempts use that UUID. So a subscriber never continues in another database that has taken the name.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -30,30 +30,30 @@ use crate::api::LiveGateway;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A subscriber without a source is told so after this time. A move or an election is usually over by then.
+/// A subscriber gets a `stale` message after this long without a source. A move or an election is usually faster.
 const STALE_AFTER: Duration = Duration::from_secs(2);
-/// It is told again as often as heartbeats would come.
+/// The interval of further `stale` messages, the same as that of heartbeats.
 const STALE_INTERVAL: Duration = Duration::from_secs(15);
-/// A relayed subscriber tries this node again at most so often.
+/// The minimum interval between attempts to switch a relayed subscriber back to this node.
 const RETURN_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What a subscriber asks of a source.
+/// How to open a kind of subscription, either at this node or through another.
 pub(super) trait Open: Send + Sync + 'static {
     /// A source at this node.
     type Local: Send;
-    /// The route on which it is asked for.
+    /// The route that serves this kind of subscription.
     const ROUTE: Route;
-    /// Whether another node serves it over a WebSocket.
+    /// Whether another node serves the subscription over a WebSocket.
     const UPGRADES: bool;
 
-    /// Returns `None` if this node cannot serve it.
+    /// Opens the subscription locally. Returns `None` if this node cannot serve it.
     fn open(
         &self,
         gateway: &LiveGateway,
         database: DatabaseId,
     ) -> impl Future<Output = Result<Option<Self::Local>, Failure>> + Send;
 
-    /// Returns the end of the URL at which another node serves it.
+    /// Returns the URL suffix at which another node serves the subscription.
     fn path(&self) -> String;
 }
 
@@ -78,13 +78,13 @@ pub(super) struct Search<O: Open> {
     pub(super) uuid: Option<DatabaseId>,
     /// The subscriber is another node, which does all further searching itself.
     pub(super) is_for_node: bool,
-    /// The region of that node.
+    /// The region of the forwarding node, if the subscriber is one.
     entry: Option<Region>,
-    /// When the source was found, or this node was last tried in its place.
+    /// When the source was found, or a switch back to this node was last attempted.
     tried_at: Instant,
     /// When the source sent its first message.
     works_since: Option<Instant>,
-    /// It outlasts sources that fail at once, so that those neither cause a busy loop nor hide the outage.
+    /// The retry state. It persists across sources that fail at once, so they neither cause a busy loop nor hide the outage.
     outage: Option<Box<Outage>>,
     running: Option<Try<O::Local>>,
 }
@@ -93,7 +93,7 @@ struct Outage {
     reason: String,
     stale_at: Instant,
     backoff: Backoff,
-    /// This node has just handed the subscriber back, so the next try goes to the leader.
+    /// The local source has just failed, so the next attempt goes to the leader.
     skips_copy: bool,
 }
 
@@ -129,7 +129,7 @@ impl<O: Open> Search<O> {
         }
     }
 
-    /// Finds the first source, within the subscriber's request. The inner error tells another node where to ask instead.
+    /// Finds the first source, during the subscriber's request. The inner `Err` is a response that redirects a relaying node.
     pub(super) async fn first(
         &mut self,
         caller: &Caller<'_>,
@@ -141,7 +141,7 @@ impl<O: Open> Search<O> {
         self.is_for_node = options.forwarded;
         self.entry = self.gateway.entry_region(head);
         let mut opening = Opening::new(&self.gateway, caller, &self.name, wanted, credential)?;
-        // Clients would not try again after 408.
+        // Report a timeout as unavailable, since clients do not retry a 408.
         let late = |mut failure: Failure| {
             if failure.kind == FailureKind::Deadline {
                 failure.kind = FailureKind::Unavailable;
@@ -200,7 +200,8 @@ impl<O: Open> Search<O> {
         }
     }
 
-    /// Words the failure of a search whose token has had a source before. A right by name ends only with the database or its suspension.
+    /// Turns "forbidden" into "no such database" if the token has worked before: apart from a suspension, a grant by name only stops
+    /// matching when the database is gone.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         match self.uuid {
             Some(_) if failure.kind == FailureKind::Forbidden && !is_suspension(&failure) => {
@@ -219,7 +220,7 @@ impl<O: Open> Search<O> {
     pub(super) fn note_message(&mut self) {
         let since = *self.works_since.get_or_insert_with(Instant::now);
         if let Some(outage) = &mut self.outage {
-            // The message has ended the last `stale`.
+            // The client no longer considers itself stale, so a new outage must be reported after `STALE_AFTER`.
             outage.stale_at = outage.stale_at.min(since + STALE_AFTER);
         }
     }
@@ -227,7 +228,7 @@ impl<O: Open> Search<O> {
     /// Notes that the source has ended. Returns its failure unless another source may do better.
     pub(super) fn lose(&mut self, failure: Failure, was_here: bool) -> Result<(), Failure> {
         use FailureKind::{Damaged, NoDatabase, Unauthenticated, Unavailable};
-        // The database may have moved, and a relay may have used the token of a watch that has ended.
+        // `NoDatabase` may mean a move, and `Unauthenticated` that a relay used an ended watch's token. Retry both.
         if self.is_for_node
             || !matches!(
                 failure.kind,
@@ -249,7 +250,7 @@ impl<O: Open> Search<O> {
         Ok(())
     }
 
-    /// Returns the database if a relayed subscriber should try this node now. A replica without a copy counts it as a read.
+    /// Returns the database if a relayed subscriber should try this node now. A replica without a copy records a read miss.
     pub(super) fn may_return(&mut self, is_due: bool) -> Option<DatabaseId> {
         if !is_due && self.tried_at.elapsed() < RETURN_INTERVAL {
             return None;
@@ -275,7 +276,7 @@ impl Outage {
     }
 }
 
-/// Returns the failure of a source at this node that has handed its subscriber back.
+/// Returns the failure for a local source that can no longer serve its subscriber.
 pub(super) fn handed_back() -> Failure {
     Failure::unavailable("the last copy cannot serve it any more")
 }
@@ -291,12 +292,12 @@ async fn try_once<O: Open>(
         sleep(pause).await;
     }
     let options = RequestOptions::read(&HeaderMap::new())?;
-    // The subscriber's request is long over.
+    // Build a new caller, since the subscriber's original request has ended.
     let caller = &gateway.caller_of(O::ROUTE, &credential);
     let mut opening = Opening::new(&gateway, caller, &database, &wanted, &credential)?;
     opening.skips_copy = skips_copy;
     caller.check_token()?;
-    // On a socket, the token may have come in a message. A subscriber that knows the UUID has had its database.
+    // Create the database on first use, as a socket's token may arrive in a message. A known UUID means it has existed.
     if caller.template().is_some() && database.parse::<DatabaseId>().is_err() {
         tidemark_gateway::templates::on_first_use(&gateway, caller, &opening.head).await?;
     }
@@ -305,7 +306,7 @@ async fn try_once<O: Open>(
     routed?.accept(&gateway, &options).await
 }
 
-/// One try, as a request that runs here or is forwarded.
+/// One attempt to open a source, as a request that runs locally or is forwarded.
 struct Opening<'o, O> {
     gateway: &'o LiveGateway,
     caller: &'o Caller<'o>,

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::api::LiveGateway;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A subscriber that is further over its rate gets 429, because a longer pause would look like a dead connection.
+/// The longest throttling pause. Beyond it a subscriber gets a 429, since a longer pause looks like a dead connection.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The tokens that have subscriptions at this node.
@@ -41,13 +41,13 @@ struct Token {
 }
 
 struct Subscription {
-    /// Its name or UUID.
+    /// The database's name or UUID.
     database: Box<str>,
     alarm: Arc<Notify>,
     failure: OnceLock<Failure>,
 }
 
-/// One socket, watch or stream of a token.
+/// Registers one socket, watch or stream under its token, until it is dropped.
 pub(super) struct Registration {
     credential: Credential,
     count: Count,
@@ -116,7 +116,7 @@ impl Registration {
         Self { credential, count }
     }
 
-    /// Takes another token of the same user.
+    /// Replaces the credential with a renewed one of the same user.
     pub(super) fn renew_user(&mut self, credential: &Credential) {
         self.credential.clone_from(credential);
     }
@@ -149,7 +149,7 @@ fn check(gateway: &LiveGateway, credential: &mut Credential) -> Result<(), Failu
     checked.inspect_err(|failure| gateway.guard.audit.refuse(&credential.who(), None, failure))
 }
 
-/// Fails if a restriction of a database that this node holds shuts the token out. Otherwise the node that holds it checks that.
+/// Fails if a suspension or token rotation locks the token out. Without a local copy, the node that has one checks.
 pub(super) fn check_restrictions(
     gateway: &LiveGateway,
     credential: &Credential,
@@ -207,11 +207,11 @@ async fn check_all(gateway: Arc<LiveGateway>) {
                 false => check(&gateway, &mut token.credential.lock()),
             };
             if checked.is_err() {
-                // Once it has left the table, no subscriber can join it and miss the alarm.
+                // Remove the token first, so that no new subscriber can join it and miss the notification.
                 table.lock().tokens.remove(&token.text);
             }
             end_refused(&gateway, &token, &checked);
-            // After a change of keys, each check verifies a signature.
+            // Yield to other tasks: after a change of keys, each check verifies a signature.
             consume_budget().await;
         }
     }
@@ -235,7 +235,7 @@ impl Throttle {
         }
     }
 
-    /// Waits until the next message may leave. It is cancel-safe.
+    /// Waits until the next message may be sent. It is cancel-safe.
     pub(super) async fn wait(&mut self) -> Result<(), Failure> {
         if let Some((until, failure)) = self.0.as_deref() {
             if *until > Instant::now() + PAUSE_MAX {

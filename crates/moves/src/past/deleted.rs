@@ -8,7 +8,7 @@ use tidemark_protocol::{DatabaseId, Failure};
 use super::Search;
 use super::remote::{PAST_PATH, Question};
 
-/// A [`DeletedDatabase`] between cells. Clients do not get its last field.
+/// Serializes a [`DeletedDatabase`] between cells, including `is_undeleted`, which clients do not get.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "DeletedDatabase")]
 struct AllFields {

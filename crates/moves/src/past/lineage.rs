@@ -1,6 +1,6 @@
 //! Follows a database forwards, from a past state to the present: through moves, and from each epoch into the next.
 //!
-//! A history also has states that the present does not build on: those that a recovery abandoned, the steps of a move's copy,
+//! A history also has states that the present does not build on: those that a recovery abandoned, the intermediate rounds of a move,
 //! and those of a former UUID. None of them is ever returned here.
 
 use std::time::Duration;
@@ -21,10 +21,10 @@ use super::remote::StateElsewhere;
 use super::stays::Before;
 use super::{CellHistory, FoundState, Search};
 
-/// A cell that is away must fail a stream before its first heartbeat, which would look like no change.
+/// The lookup timeout. An unreachable cell must fail a change stream before its first heartbeat signals "no change".
 const LOOKUP_WAIT: Duration = Duration::from_secs(4);
 
-/// The states that led to the present one of a database. Pass each failure through [`Lineage::explain`].
+/// The chain of states that led to a database's current state. Pass each failure through [`Lineage::explain`].
 #[derive(Debug)]
 pub struct Lineage<'h> {
     search: Search<'h>,
@@ -33,21 +33,21 @@ pub struct Lineage<'h> {
     present: Position,
 }
 
-/// What follows a state.
+/// The next step in a database's history after a given state.
 #[derive(Debug)]
 pub enum Next {
     /// The state is the present one.
     Nothing,
     /// The transactions of these blocks follow, up to that position at most.
     Blocks(BlockReader, Position),
-    /// A recovery gave the same pages this position.
+    /// A recovery began a new epoch, in which the unchanged content has this position.
     Epoch(Position),
     /// The first transaction of a large branch led here. The history has only the state.
     FirstState(Position),
 }
 
 impl<'h> Lineage<'h> {
-    /// `present` is the newest state that the voter has applied.
+    /// Creates the lineage that ends at `present`, the newest state that the voter has applied.
     pub fn new(
         history: &'h dyn CellHistory,
         catalogue: &'h Catalogue,
@@ -124,8 +124,8 @@ impl<'h> Lineage<'h> {
         })
     }
 
-    /// Returns the pages of a state. `own` reads them from this voter's history. If another voter must send them, those that
-    /// `present` still has do not travel.
+    /// Returns the pages of a state. `own` reads them from this voter's history. If another voter must send them, pages that
+    /// `present` still has are not downloaded.
     pub async fn pages(
         &self,
         found: &FoundState,
@@ -216,7 +216,7 @@ impl<'h> Lineage<'h> {
             return Err(Failure::unavailable(text));
         }
         let (mut found, mut last) = (None, present);
-        // A recovery may have begun with an older epoch than the one before it. That passes over the ends in between.
+        // A recovery may have restored an epoch older than the previous one. Skip the ends of the epochs in between.
         for end in self.catalogue.epoch_ends(self.entry.id).into_iter().rev() {
             if last.epoch > at.epoch && end.next == last.epoch {
                 (found, last) = (Some(end), end.position);
@@ -253,7 +253,7 @@ impl<'h> Lineage<'h> {
         }
     }
 
-    /// Tries `own` if this cell has the state. The inner error is the source to ask instead.
+    /// Runs `own` if the state is in this cell's history. Otherwise, or if that fails, the inner `Err` is the remote source.
     async fn here_or_elsewhere<T>(
         &self,
         found: &FoundState,

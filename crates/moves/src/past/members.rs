@@ -13,15 +13,15 @@ use super::CellHistory;
 use super::remote::Question;
 
 pub(super) const MEMBER_PATH: &str = "/tidemark/v1/cell/past/member";
-/// A member has this long to say whether it has something. It is short, because other members are asked afterwards.
+/// The timeout for probing whether a member has the data. It is short, because other members are tried afterwards.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
 
-/// The other members of a voter whose own history has failed.
+/// The other members of the cell, as a fallback after a read of this voter's own history has failed.
 #[derive(Debug)]
 pub(super) struct Members {
     peers: Vec<Peer>,
     own_failure: Failure,
-    /// If this is false, the voter has fetched all that the members had. One that is away then changes nothing.
+    /// False if this voter has fetched all history that the members had. An unreachable member can then be ignored.
     may_have_more: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Questions about the past, from a voter to another cell's leader: `POST /tidemark/v1/cell/past`.
+//! History requests, from a voter to another cell's leader: `POST /tidemark/v1/cell/past`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,17 +30,17 @@ use super::stays::Records;
 use super::{CellHistory, FoundState, Search, Stay};
 
 pub(super) const PAST_PATH: &str = "/tidemark/v1/cell/past";
-/// The time for a question that takes little work. It outlasts an election.
+/// The timeout of a cheap request. It outlasts an election.
 pub(super) const LOOKUP_WAIT: Duration = Duration::from_secs(8);
-/// The time for a piece of blocks. It ends before a consumer of changes takes the silence for a cut.
+/// The timeout for one chunk of archive blocks. It expires before a change consumer assumes a lost connection.
 const PIECE_WAIT: Duration = Duration::from_secs(20);
-/// A rebuild gets a second more for this many pages.
+/// The timeout of a rebuild grows by a second for this many pages.
 const PAGES_PER_SECOND_MIN: u32 = 2048;
 const QUESTION_BYTES_MAX: usize = 64 << 10;
-/// The bound on an answer whose length is not known beforehand.
+/// The size limit of a response whose length is not known beforehand.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// Each answer is the JSON of what the [`CellHistory`] returns, unless its variant says otherwise.
+/// A history request. The response is the JSON of what [`CellHistory`] returns, unless noted otherwise.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Question {
@@ -72,7 +72,7 @@ impl Question {
         serde_json::to_vec(self).expect("plain fields").into()
     }
 
-    /// Returns a question that takes little work, and fails if this one would. `None`: only a leader answers this one.
+    /// Returns a cheap request that fails if this request would. `None` if only a leader can answer this request.
     pub(super) fn probe(&self) -> Option<Self> {
         if let Self::Size(state) | Self::Hashes(state) | Self::Pages(state, _) = self {
             return Some(Self::Size(state.clone()));
@@ -88,13 +88,13 @@ impl Question {
         let question = body
             .ok()
             .and_then(|body| serde_json::from_slice(&body.ok()?).ok());
-        // The sender's client has made no mistake, and must not take the history for gone.
+        // Not a bad request: the client made no mistake, and must not conclude that the history is gone.
         question.ok_or_else(failure_texts::malformed_history_request)
     }
 }
 
 impl Search<'_> {
-    /// Asks the cell of a stay.
+    /// Sends a request to the cell that has the history of `stay`.
     pub(super) async fn ask<A: DeserializeOwned>(
         &self,
         stay: &Stay,
@@ -106,7 +106,7 @@ impl Search<'_> {
         answer.await.map_err(|failure| in_cell(stay, &failure))
     }
 
-    /// It ends before the request's deadline, so that the client learns which cell is away.
+    /// Returns a deadline that ends before the client's, so that the error can name the unreachable cell.
     pub(super) fn deadline_for(&self, question: &Question) -> Deadline {
         let is_list = matches!(
             question,
@@ -131,7 +131,7 @@ fn in_cell(stay: &Stay, failure: &Failure) -> Failure {
     }
 }
 
-/// Rewords the refusal of a question that a cell does not know yet.
+/// Rewords the error from a cell whose version does not support the request.
 pub(super) fn unless_too_old(cell: CellId, failure: Failure) -> Failure {
     match failure_texts::is_malformed_history_request(&failure) {
         true => Failure::bad_request(format!(
@@ -152,9 +152,9 @@ pub(super) struct StateElsewhere {
 enum Asked {
     /// The leader of the state's cell answers.
     Leader,
-    /// That leader answers, or passes on the answer of another member.
+    /// The cell's leader answers, or relays the answer of another member.
     AnyVoter,
-    /// The state is of this cell.
+    /// The state is in this cell's history, so the other members answer.
     Members(Members),
 }
 
@@ -183,18 +183,18 @@ impl StateElsewhere {
         }
     }
 
-    /// Returns a piece of the blocks that follow the state.
+    /// Downloads a chunk of the archive blocks that follow the state.
     pub(super) async fn blocks(&self, offset: u64) -> Result<Bytes, Failure> {
         let question = Question::Blocks(self.state.clone(), offset);
         if let (Asked::AnyVoter, 0, Some(probe)) = (&self.asked, offset, question.probe()) {
-            // This fails soon if the cell is away, so the consumer gets no heartbeat instead.
+            // Probe first, to fail fast if the cell is unreachable. Otherwise the consumer would get a heartbeat.
             self.download(probe, 0, self.first_wait).await?;
         }
         self.download(question, ANSWER_BYTES_MAX, PIECE_WAIT).await
     }
 
-    /// It needs no CRC: the archive checks the hashes against the position, and each page against its hash. Blocks
-    /// have their own.
+    /// Sends a request, and returns the response body. No CRC is needed: the archive checks the hashes against the position, and each
+    /// page against its hash. Blocks have their own CRCs.
     async fn download(
         &self,
         question: Question,
@@ -232,7 +232,7 @@ impl RemoteState for StateElsewhere {
     }
 
     async fn hashes(&self) -> Result<Vec<u64>, Failure> {
-        // This fails soon if the cell is away. The rebuild may then take long.
+        // Request the size first, to fail fast if the cell is unreachable. The rebuild may then take long.
         let size = Question::Size(self.state.clone());
         let size = self
             .download(size, ANSWER_BYTES_MAX, self.first_wait)
@@ -326,7 +326,7 @@ impl Server {
     async fn answer_member(&self, body: Body) -> Result<Response, Failure> {
         let question = Question::read(body, Deadline::after(LOOKUP_WAIT)).await?;
         let applied = |state: &FoundState| self.history.applied(state.stay.id);
-        // A member that is behind will have it soon.
+        // If this member is only behind, it will have the state soon, so its failure must be retryable.
         let behind = match question.probe() {
             Some(Question::Size(it)) => applied(&it).filter(|at| !at.reached(&it.position)),
             Some(Question::Blocks(it, _)) => applied(&it).filter(|at| it.position.reached(at)),

@@ -1,7 +1,7 @@
 //! Follows a database back through the cells, by their records of moves and undeletions.
 //!
-//! Both cells of a move have its row. A cell gives all its rows of a UUID at once, so a search asks each cell once however
-//! often the database was there.
+//! Both cells of a move have its row. A cell returns all its rows of a UUID at once, so a search asks each cell once however often
+//! the database was there.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,13 @@ use super::remote::Question;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Stay {
     pub cell: CellId,
-    /// The local id, under which that cell keeps this part of the history.
+    /// The local id, under which `cell` keeps this part of the history.
     pub id: LocalId,
     /// The UUID that the database had.
     pub uuid: DatabaseId,
-    /// When it got that UUID, in ISO 8601.
+    /// When the database got this UUID, in ISO 8601.
     pub created_at: String,
-    /// This is `None` for the first stay of a UUID.
+    /// The move that brought the database to this cell. `None` if it was created or undeleted here.
     pub arrival: Option<Arrival>,
     pub end: End,
 }
@@ -35,7 +35,7 @@ pub struct Stay {
 pub struct Arrival {
     /// The source cell.
     pub from: CellId,
-    /// The local id there.
+    /// The local id in the source cell.
     pub source: LocalId,
     /// The state that was handed over.
     pub position: Position,
@@ -47,21 +47,21 @@ pub struct Arrival {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum End {
-    /// The database is still there.
+    /// The database is still in the cell.
     Open,
-    /// It moved away in this state.
+    /// The database moved away at this position.
     Moved(Position),
-    /// It was deleted, and later undeleted under a new UUID.
+    /// The database was deleted, and later undeleted under a new UUID.
     Deleted,
 }
 
 impl Stay {
-    /// The state in which the database arrived.
+    /// The position at which the database arrived.
     pub fn first(&self) -> Option<Position> {
         self.arrival.map(|arrival| arrival.position)
     }
 
-    /// The state in which it moved away.
+    /// The position at which the database moved away.
     pub fn last(&self) -> Option<Position> {
         match self.end {
             End::Moved(last) => Some(last),
@@ -69,12 +69,12 @@ impl Stay {
         }
     }
 
-    /// The state of a database that left as it came.
+    /// The only position of a database that arrived and moved on without a write in between.
     pub(super) fn only_state(&self) -> Option<Position> {
         self.first().filter(|first| self.last() == Some(*first))
     }
 
-    /// Replaces a step of the copy by the state that was handed over. The clocks of two leaders may differ.
+    /// Clamps `found` to the handover position. With clock skew, a lookup by time may find an earlier round of the move.
     pub(super) fn within(&self, found: Position) -> Position {
         self.first()
             .filter(|first| !found.reached(first))
@@ -90,26 +90,26 @@ impl Stay {
     }
 }
 
-/// What came before a stay.
+/// Where a database was before its stay in a cell.
 pub(super) enum Before {
     Stay(Stay),
-    /// The database was created.
+    /// Nowhere: the stay began with the database's creation.
     Nothing,
-    /// No cell knows any more. The failure says why.
+    /// The earlier history is no longer on record. The failure has the reason.
     Lost(Failure),
 }
 
-/// What cells have on record about some UUIDs.
+/// The cells' records of the moves and undeletions of some databases.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Records {
-    /// By the local id at the target.
+    /// The completed moves, by the local id at the target.
     arrivals: BTreeMap<LocalId, Arrival>,
     /// The stay that ended with a deletion, without its arrival, by the UUID under which the database came back.
     deleted: BTreeMap<DatabaseId, Stay>,
 }
 
 impl Records {
-    /// Reads what the voter's own cell knows.
+    /// Reads the records of the voter's own cell for a database.
     pub(super) async fn read(voter: &dyn Voter, uuid: DatabaseId) -> Result<Self, Failure> {
         let (own, former) = {
             let unread = || Failure::unavailable("the catalogue is not read yet");
@@ -194,7 +194,7 @@ impl Search<'_> {
             .map_or_else(Before::Lost, Before::Stay))
     }
 
-    /// The inner failure says that the arrival is no longer on record. Without it the stay's history must not be used.
+    /// Fills in `stay.arrival`. The inner failure means that the move is no longer on record, so the history is unusable.
     async fn with_arrival(&mut self, stay: Stay) -> Result<Result<Stay, Failure>, Failure> {
         if stay.id == LocalId::first(stay.uuid) {
             return Ok(Ok(stay));

@@ -35,27 +35,27 @@ use crate::{Held, Hold, MovableCopies, Moves, Question};
 
 const CATALOGUE: LocalId = LocalId::CATALOGUE;
 
-/// What happens to a commit.
+/// A fault to inject into a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fault {
     None,
     Refused,
-    /// It is not committed, and the leader cannot know.
+    /// Not committed, and the outcome is unknown to the leader.
     Lost,
-    /// It is committed, but the leader neither learns that nor reads it.
+    /// Committed, but the outcome is unknown to the leader, whose reads do not show the change.
     Unnoticed,
-    /// It is committed, and then another leader begins.
+    /// Committed, and then the leader changes.
     Deposed,
 }
 
-/// What happens to a question.
+/// How the test network delivers a request between cells.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Delivery {
     Whole,
     Lost,
-    /// The source does its work, and only so many frames of its answer arrive.
+    /// The source cell handles the request, but only this many frames of its response arrive.
     Frames(usize),
-    /// The asker gives up, and the question arrives after this time.
+    /// The sender gives up, and the request still arrives after this delay.
     Late(Duration),
 }
 
@@ -140,7 +140,7 @@ pub(super) struct Cell {
     term: watch::Sender<Option<Term>>,
     /// What happens to the next commits.
     pub(super) faults: Mutex<VecDeque<Fault>>,
-    /// One write lock stands for those of all databases. It holds whether a decision is in doubt.
+    /// One write lock for all databases. Its flag is set while the outcome of a move's decision is unknown.
     pub(super) writer: Arc<tokio::sync::Mutex<Mutex<bool>>>,
     directory: TempDir,
 }
@@ -346,7 +346,7 @@ impl Voter for Cell {
 }
 
 impl Hold for OwnedMutexGuard<Mutex<bool>> {
-    /// Writes do not look at it, so the hold alone must keep them back.
+    /// Writes in these tests ignore the flag, so the write lock alone must block them.
     fn set_in_doubt(&self, is_in_doubt: bool) {
         *self.lock() = is_in_doubt;
     }
@@ -391,7 +391,7 @@ impl MovableCopies for Cell {
         })
     }
 
-    /// Each cell has a member that the others have not heard of, outside all jurisdictions.
+    /// Always fails, as if each cell had a member outside all jurisdictions that is unknown to the other cells.
     async fn write_within(&self, _: Term, name: &str, _: Vec<Statement>) -> Result<(), Failure> {
         Err(Failure::new(
             FailureKind::BadRequest,

@@ -1,4 +1,4 @@
-//! The bytes between two cells.
+//! The wire format between two cells.
 
 use bytes::BytesMut;
 use tidemark_protocol::{Epoch, Position, Seq, StateChecksum, Term};

@@ -230,7 +230,7 @@ async fn target_cancels_if_it_has_no_room_for_the_pages() {
     }
     cluster.on(Wish::More, Delivery::Lost);
     cluster.begin(1).await;
-    // The temporary file would lie there.
+    // The folder in which the target would create its temporary file.
     let folder = cluster.cells[1].directory(cluster.row(1).await.target);
     let (aside, target) = (
         folder.with_extension("aside"),

@@ -1,4 +1,4 @@
-//! The rules of `docs/internals/moves.md` that this crate keeps. The voter keeps 1, 3, 5 and 7.
+//! Tests the rules of `docs/internals/moves.md` that this crate enforces. The voter enforces 1, 3, 5 and 7.
 
 use tidemark_catalogue::moves::steps;
 
@@ -10,7 +10,7 @@ fn cancel() -> Wish {
     }
 }
 
-/// An attempt that only its source knows.
+/// A cluster with a move that only the source cell has recorded.
 async fn leaving() -> Cluster {
     let cluster = Cluster::passive(1);
     cluster.begin(1).await;
@@ -20,14 +20,14 @@ async fn leaving() -> Cluster {
 #[tokio::test(start_paused = true)]
 async fn rule_2_writers_wait_as_long_as_the_decision_is_in_doubt() {
     let cluster = leaving().await;
-    // A later try that certainly fails says nothing about the first.
+    // A definite failure of a retry does not resolve the first try's unknown outcome.
     cluster.cells[0]
         .faults
         .lock()
         .extend([Fault::Unnoticed].into_iter().chain([Fault::Refused; 1000]));
     let asked = tokio::time::timeout(A_WHILE, cluster.ask(Wish::Finish)).await;
     assert!(asked.is_err(), "{asked:?}");
-    // The target has hung up.
+    // The target has disconnected, and writes must stay blocked.
     sleep(A_WHILE * 60).await;
     assert!(cluster.owner().is_some() && !cluster.insert(1));
 
@@ -74,7 +74,7 @@ async fn rule_8_the_decision_is_written_once() {
         cluster.ask(first).await;
         let (decided, owner) = (cluster.row(0).await, cluster.owner());
         assert_eq!(decided.state, state);
-        // These were queued behind it.
+        // Decisions that were queued behind the first one must have no effect.
         let give = steps::give(&undecided, genesis_position(), 0);
         for late in [moves::refuse(undecided.target, "late", 0), give] {
             cluster.cells[0].execute(LocalId::CATALOGUE, &late, None);
@@ -101,7 +101,7 @@ async fn rule_9_refused_is_committed_before_it_is_said() {
     assert!(cluster.insert(1));
 }
 
-/// A move that is decided, of which the target hears nothing. Its copy has the number 1, and lacks 2.
+/// A move that the source has decided, without the target receiving the decision. The target's copy has row 1 but not row 2.
 async fn given_unheard() -> Cluster {
     let cluster = Cluster::start(2).await;
     assert!(cluster.insert(1));

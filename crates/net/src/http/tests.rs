@@ -84,7 +84,7 @@ async fn answers_come_on_one_kept_connection() {
     assert_eq!(server.connections.load(Ordering::Relaxed), 1);
 }
 
-/// What is told apart decides whether a request may have been executed.
+/// The kind of error shows whether a request may have been executed.
 #[tokio::test(start_paused = true)]
 async fn failures_say_how_far_the_request_came() {
     let long = server("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nmaybe");

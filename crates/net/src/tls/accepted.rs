@@ -18,9 +18,9 @@ use tracing::debug;
 
 use super::{HTTP_2, Trust};
 
-/// Time from the connection to the end of the handshake, for a client at the other end of the world and a bad line.
+/// The TLS handshake timeout. It allows for a distant client on a bad link.
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
-/// The first byte of a TLS connection: a record of the handshake (RFC 8446, 5.1). No method of HTTP begins so.
+/// The first byte of a TLS connection: the handshake record type (RFC 8446, 5.1). No HTTP method starts with it.
 const HANDSHAKE: u8 = 22;
 
 /// Whether a connection is encrypted.
@@ -31,7 +31,7 @@ pub enum Transport {
     Plain,
     /// Plain HTTP, from a client that must use TLS.
     Unwanted,
-    /// By TLS.
+    /// TLS.
     Encrypted,
 }
 
@@ -48,7 +48,7 @@ struct Found {
     certificate: OnceLock<Result<(), String>>,
 }
 
-/// Why the other end of a connection is not known to be a node.
+/// Why a peer is not authenticated by a node certificate.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Uncertified {
@@ -88,8 +88,7 @@ impl Way {
         self.0.peer
     }
 
-    /// Whether the other end has shown a certificate of the authorities that are believed here. Always an error unless the
-    /// listener asks for certificates.
+    /// Succeeds if the peer presented a certificate from a trusted CA. Always fails unless the listener requests certificates.
     pub fn certified(&self) -> Result<(), Uncertified> {
         match (self.transport(), self.0.certificate.get()) {
             (Transport::Plain | Transport::Unwanted, _) => Err(Uncertified::Plain),
@@ -104,7 +103,7 @@ impl Way {
     }
 }
 
-/// A TLS or plain connection. Its first read detects which, and shakes hands.
+/// An accepted TLS or plain connection. The first read detects which, and performs the handshake.
 #[derive(derive_more::Debug)]
 #[debug("Accepted {{ way: {way:?}, .. }}")]
 pub struct Accepted {
@@ -117,12 +116,12 @@ type Opening = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
 enum State {
     Opening(Opening),
     Open(Box<dyn Io>),
-    /// No handshake came about.
+    /// The handshake failed.
     Failed,
 }
 
 impl Accepted {
-    /// `plain` says whether the peer may do without TLS. `client_trust` verifies its certificate, if the acceptor asks for one.
+    /// Wraps a stream. `plain` allows the peer to skip TLS. `client_trust` verifies its certificate, if one is requested.
     pub(super) fn new(
         stream: TcpStream,
         peer: SocketAddr,
@@ -170,7 +169,7 @@ async fn open(
         let mut first = [0];
         let is_tls = stream.peek(&mut first).await? == 1 && first[0] == HANDSHAKE;
         if !is_tls {
-            // The HTTP server refuses an unwanted client, and gives it the reason.
+            // Accept even forbidden plain HTTP, so that the HTTP server can refuse the client with a reason.
             way.set_transport(if plain {
                 Transport::Plain
             } else {
@@ -181,7 +180,7 @@ async fn open(
         let stream = acceptor.accept(stream).await?;
         let (_, session) = stream.get_ref();
         if let (Some(trust), Some(chain)) = (client_trust, session.peer_certificates()) {
-            // Set once, here.
+            // `set` cannot fail: this is its only call.
             let _ = way.0.certificate.set(trust.verify_client(chain));
         }
         let is_http2 = session.alpn_protocol() == Some(HTTP_2);
@@ -222,7 +221,7 @@ impl AsyncWrite for Accepted {
     }
 
     fn is_write_vectored(&self) -> bool {
-        // Both kinds support it, and the kind may not be known yet.
+        // Both TLS and plain streams support vectored writes, so it does not matter which this turns out to be.
         true
     }
 
@@ -237,7 +236,7 @@ impl AsyncWrite for Accepted {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
             State::Open(stream) => Pin::new(stream).poll_shutdown(cx),
-            // It ends when it is dropped.
+            // The socket closes on drop.
             State::Opening(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }

@@ -1,4 +1,4 @@
-//! The certificate that a node shows.
+//! The node's own TLS certificate.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -24,21 +24,21 @@ use tracing::{info, warn};
 use super::{provider, refusal};
 use crate::file_watch::{self, Content};
 
-/// How long before its end a certificate is warned of, and how often.
+/// How long before a certificate expires the warnings start, and how often they repeat.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);
 const WARN_EVERY: Duration = Duration::from_secs(86_400);
 
-/// Longest that a start waits for its certificate to become valid. The issuer's clock may be ahead of this machine's.
+/// The longest time that a starting node waits for its certificate to become valid. The issuer's clock may be ahead of this machine's.
 const START_WAIT: Duration = Duration::from_secs(60);
-/// Time between two looks at a certificate that is not valid yet. The clock may be set meanwhile.
+/// The polling interval for a certificate that is not valid yet. Polling copes with changes of the clock.
 const EARLY_LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// A certificate and its key, as two files have them now.
+/// A certificate and its private key, reloaded when their files change.
 #[derive(derive_more::Debug)]
 #[debug("Certificate {{ files: {files:?}, .. }}")] // Without the key.
 pub struct Certificate {
     files: Files,
-    /// What was in them at first.
+    /// The files' content when they were first read.
     first: Content,
     shown: Arc<Shown>,
 }
@@ -49,16 +49,16 @@ struct Files {
     key: PathBuf,
 }
 
-/// The two files are no certificate that a node can show.
+/// Why the certificate file and key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateError {
     #[error("cannot read '{path}'")]
     Read { path: PathBuf, source: io::Error },
-    /// There is none of what it should have.
+    /// The file has no PEM section of the expected type.
     #[error("'{path}' has no {wanted} in PEM (-----BEGIN …-----)")]
     Missing { path: PathBuf, wanted: &'static str },
-    /// What is there cannot be used.
+    /// The certificate or key is malformed or unsupported.
     #[error("the {what} in '{path}' cannot be used: {reason}")]
     Unusable {
         path: PathBuf,
@@ -70,9 +70,9 @@ pub enum CertificateError {
     #[error("the certificate in '{path}' {when}")]
     Time {
         path: PathBuf,
-        /// When it was valid, or will be, and what time it is.
+        /// A text with the certificate's expiry or start of validity, and the current time.
         when: String,
-        /// How long it is until it is valid. `None`: it has expired.
+        /// The time until the certificate becomes valid. `None`: it has expired.
         valid_in: Option<Duration>,
     },
 }
@@ -107,7 +107,7 @@ impl Certificate {
         }
     }
 
-    /// Reads it: the certificate first and then those between it and the authority, as PEM, and its key.
+    /// Reads a PEM certificate chain (the leaf first, then intermediates) and its private key.
     #[allow(
         clippy::disallowed_methods,
         reason = "certificates are not on the node's disk"
@@ -134,8 +134,7 @@ impl Certificate {
         })
     }
 
-    /// Shows what the files have whenever they change. A certificate that is not valid yet is shown once it is. Until then, and
-    /// if the files cannot be used, the former one stays.
+    /// Reloads the certificate whenever its files change. The old certificate stays in use while the new one is unusable or not valid yet.
     pub async fn follow(&self) -> Infallible {
         let files = &self.files;
         let paths = [files.certificate.as_path(), files.key.as_path()];
@@ -189,7 +188,7 @@ impl Certificate {
         }
     }
 
-    /// When it ends, or one between it and the authority, if that is so soon.
+    /// Returns the expiry date if the certificate or an intermediate expires within `time`.
     fn ends_within(&self, time: Duration) -> Option<String> {
         let current = self.shown.current.load();
         let then = UnixTime::since_unix_epoch(
@@ -199,7 +198,7 @@ impl Certificate {
         refusal::of_end(&error)
     }
 
-    /// Why others who reach the node as `host` will refuse its certificate, if they will.
+    /// Returns why the certificate is not valid for the name `host`, or `None` if it is.
     pub fn refused_as(&self, host: &str) -> Option<String> {
         let name = ServerName::try_from(host).ok()?;
         let current = self.shown.current.load();
@@ -264,8 +263,7 @@ impl Files {
         }
     }
 
-    /// Whether its time, or that of those between it and the authority, has passed or not come. Who signed it is for
-    /// others to judge: with no authority that is believed, this is all that can be found.
+    /// Fails if the certificate or an intermediate has expired or is not valid yet. Checking the issuer is left to peers.
     fn check_time(
         &self,
         chain: &[CertificateDer<'static>],
@@ -285,8 +283,8 @@ impl Files {
     }
 }
 
-/// What is wrong with a certificate at this time, apart from who signed it. One that cannot be read is refused when it is
-/// compared with its key.
+/// Returns the error from verifying a chain at `time` without any trusted CA. An unparsable certificate gives `None`, and is refused
+/// when it is matched with its key.
 fn refused_for(
     chain: &[CertificateDer<'static>],
     time: UnixTime,
@@ -306,7 +304,7 @@ fn refused_for(
     }
 }
 
-/// What handshakes show.
+/// Supplies the current certificate to TLS handshakes.
 #[derive(derive_more::Debug)]
 #[debug("Shown {{ .. }}")]
 struct Shown {
@@ -320,8 +318,8 @@ impl ResolvesServerCert for Shown {
     }
 }
 
-/// Whatever authorities the server names: one that does not believe this certificate says why, and that is worth more than
-/// to hear that none was shown.
+/// Sends the certificate whichever CAs the server lists. The server's reason for rejecting it is more useful than a report that none
+/// was sent.
 impl ResolvesClientCert for Shown {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.current.load_full())

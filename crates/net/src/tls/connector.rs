@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 
 use super::{Certificate, Trust, refusal};
 
-/// A forwarded restore may wait hours for its answer. Probes keep a firewall from forgetting its connection, and end one
-/// that is lost.
+/// TCP keepalive. A forwarded restore may wait hours for its response. Probes keep firewalls from dropping the connection, and detect
+/// a dead one.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10));

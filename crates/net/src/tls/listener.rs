@@ -13,7 +13,7 @@ use super::accepted::{Accepted, Way};
 use super::{Certificate, HTTP_1_1, HTTP_2, Trust, provider};
 use crate::listen::Listen;
 
-/// Who may speak plain HTTP where TLS is spoken, on the same port.
+/// Which clients may use plain HTTP on a TLS port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum PlainHttp {
     /// Clients on this machine: health checks, a proxy.
@@ -24,7 +24,7 @@ pub enum PlainHttp {
     Nobody,
 }
 
-/// Accepts TLS and plain connections on one port. Each connection detects its kind and shakes hands on its first read, so a
+/// Accepts TLS and plain connections on one port. Each connection detects its kind and does the handshake on its first read, so a
 /// silent client does not block the others.
 #[derive(derive_more::Debug)]
 #[debug("TlsListener {{ listener: {listener:?}, plain: {plain:?}, .. }}")]

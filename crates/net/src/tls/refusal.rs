@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 
-/// Why a handshake failed. `roots`: whose certificates are believed.
+/// Describes why a handshake failed. `roots` names the trusted CAs in the message.
 pub(super) fn of_handshake(error: &io::Error, roots: &str) -> String {
     let inner = error.get_ref();
     let error = inner.and_then(|inner| inner.downcast_ref::<rustls::Error>());
@@ -21,8 +21,8 @@ pub(super) fn of_handshake(error: &io::Error, roots: &str) -> String {
     }
 }
 
-/// What is wrong with the certificate of a server, if that is why a request failed. The text is the rest of a sentence that
-/// begins with the certificate. `roots` names the authorities that were trusted.
+/// If a request failed because of the server's certificate, describes the problem. The text completes "the certificate …". `roots`
+/// names the trusted CAs.
 pub fn refused_certificate(error: &(dyn Error + 'static), roots: &str) -> Option<String> {
     let mut causes = std::iter::successors(Some(error), |&cause| {
         // The `source` of an I/O error skips the error that it wraps.
@@ -38,7 +38,7 @@ pub fn refused_certificate(error: &(dyn Error + 'static), roots: &str) -> Option
     Some(of_certificate(error, roots))
 }
 
-/// What is wrong with a certificate, as the rest of a sentence that begins with it.
+/// Describes a certificate error. The text completes "the certificate …".
 #[allow(
     clippy::wildcard_enum_match_arm,
     reason = "rustls has more to say than is told apart here"
@@ -60,7 +60,7 @@ pub(super) fn of_certificate(error: &CertificateError, roots: &str) -> String {
             format!("is for {presented}, and not for {expected}")
         }
         CertificateError::UnknownIssuer => format!("is signed by none of {roots}"),
-        // An authority that was made anew under its old name.
+        // This happens when a CA was recreated under its old name.
         CertificateError::BadSignature => {
             format!("is signed by none of {roots}, but by one of the same name")
         }
@@ -71,7 +71,7 @@ pub(super) fn of_certificate(error: &CertificateError, roots: &str) -> String {
     }
 }
 
-/// When a certificate ends that would be refused for that.
+/// Returns the expiry date if `error` is about an expired certificate.
 pub(super) fn of_end(error: &CertificateError) -> Option<String> {
     if let CertificateError::ExpiredContext { not_after, .. } = error {
         Some(date(*not_after).to_string())
@@ -80,7 +80,7 @@ pub(super) fn of_end(error: &CertificateError) -> Option<String> {
     }
 }
 
-/// How long it is until a certificate is valid that is refused for being too new.
+/// Returns the time until the certificate is valid, if `error` is that it is not valid yet.
 pub(super) fn until_valid(error: &CertificateError) -> Option<Duration> {
     let CertificateError::NotValidYetContext { time, not_before } = error else {
         return None;
@@ -94,7 +94,7 @@ fn date(time: UnixTime) -> humantime::Rfc3339Timestamp {
     humantime::format_rfc3339_seconds(time)
 }
 
-/// What is said of a certificate whose time has passed, or has not come.
+/// Describes the error of a certificate that has expired or is not valid yet. `None` for other errors.
 #[allow(
     clippy::wildcard_enum_match_arm,
     reason = "rustls has more to say than is told apart here"

@@ -1,4 +1,4 @@
-//! Certificates of an authority of our own, shown and refused over loopback.
+//! TLS over loopback with certificates from a test CA, both accepted and rejected.
 
 #![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
@@ -49,7 +49,7 @@ impl World {
         self.write_for(host, year, Vec::new());
     }
 
-    /// Issues a certificate for these uses alone, if there are any.
+    /// Issues a certificate that is restricted to `uses`, unless that list is empty.
     fn write_for(&self, host: &str, year: i32, uses: Vec<ExtendedKeyUsagePurpose>) {
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         params.not_before = date_time_ymd(2020, 1, 1);
@@ -82,7 +82,7 @@ impl World {
     }
 }
 
-/// Answers each byte with itself on every connection, and says how it came.
+/// Echoes each byte on every connection, together with a marker for the kind of connection.
 async fn echo(listener: TlsListener) {
     loop {
         let mut stream = listener.accept().await.unwrap();
@@ -109,7 +109,7 @@ async fn serve(certificate: &Certificate, plain: PlainHttp) -> Address {
     }
 }
 
-/// How the other end says that a byte came.
+/// Sends a byte to the echo server, and returns its marker for the kind of connection.
 async fn came(stream: &mut (impl Io + ?Sized)) -> u8 {
     stream.write_all(b"G").await.unwrap();
     stream.flush().await.unwrap();
@@ -182,7 +182,7 @@ async fn refused_certificate_is_refused_with_its_cause() {
             .write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
             .await
             .unwrap();
-        // Until the other end has read it.
+        // Keep the connection open until the client has read the response.
         let _ = stream.read_to_end(&mut Vec::new()).await;
     });
     let text = refusal(world.trust(), &Address { port, ..address }).await;
@@ -217,7 +217,7 @@ fn certificate_that_cannot_be_shown_is_told_with_its_files() {
     assert!(none.to_string().contains("no certificate"), "{none}");
 }
 
-/// Waits until a new connection is refused for this cause, or not.
+/// Waits until a new connection fails with `cause`, or succeeds if `cause` is `None`.
 async fn until(trust: &Trust, address: &Address, cause: Option<&str>) {
     let until = Instant::now() + SOON;
     loop {
@@ -267,7 +267,7 @@ async fn changed_files_count_for_new_connections_and_kept_ones_go_on() {
     following.abort();
 }
 
-/// At stake: the issuer's clock is ahead, and the node shows its old certificate until that expires.
+/// If the issuer's clock is ahead, a new certificate is not valid yet. The node must still load it once it is.
 #[tokio::test]
 async fn certificate_is_taken_once_it_is_valid() {
     let world = World::new();
@@ -288,7 +288,7 @@ async fn certificate_is_taken_once_it_is_valid() {
     }
 }
 
-/// How the listener sees the one who connects with this certificate.
+/// Connects with this client certificate, and returns the result of the listener's verification.
 async fn seen(
     listener: &TlsListener,
     trust: &Trust,
@@ -309,7 +309,7 @@ async fn seen(
     let accept = async {
         let mut stream = listener.accept().await.unwrap();
         let way = TlsListener::way(&stream).unwrap();
-        // Who shows nothing that counts is served all the same.
+        // A client without a valid certificate is still served.
         assert_eq!(stream.read_u8().await.unwrap(), b'G');
         way.certified()
     };
@@ -344,7 +344,7 @@ async fn node_is_known_by_its_certificate_and_everybody_else_is_served_without()
     let text = refused(&world.open().unwrap()).await;
     assert!(text.contains("not made for client"), "{text}");
 
-    // What is shown follows the files.
+    // The client certificate is reloaded when its files change.
     let following = Arc::clone(&own);
     let following = tokio::spawn(async move { following.follow().await });
     let until = Instant::now() + SOON;

@@ -21,7 +21,7 @@ use super::client_auth::KeyOnlyVerifier;
 use super::{HTTP_1_1, provider, refusal};
 use crate::file_watch::{self, Content};
 
-/// The trusted authorities: those of the system, or those that a file has now. Clones share them.
+/// The trusted certificate authorities: the system's, or those currently in a file. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Trust(Arc<Verifier>);
 
@@ -66,7 +66,7 @@ impl Trust {
         })))
     }
 
-    /// Returns the file, and what it had when it was first read. The system's authorities have none.
+    /// Returns the CA file's path and its content when first read. `None` for the system's CAs.
     pub fn first_read(&self) -> Option<&(PathBuf, Vec<u8>)> {
         self.0.file.as_ref()
     }
@@ -107,7 +107,7 @@ impl Trust {
         config
     }
 
-    /// For servers that ask clients for certificates of these authorities.
+    /// Returns the verifier with which a server requests client certificates from these CAs.
     pub(super) fn client_verifier(&self) -> Arc<dyn ClientCertVerifier> {
         let roots = self.0.roots();
         let names = roots.map(|roots| roots.clients.root_hint_subjects().to_vec());
@@ -129,7 +129,7 @@ impl Trust {
         match judged {
             Ok(_) => Ok(()),
             Err(Error::InvalidCertificate(error)) => {
-                // An untrusted peer must not learn the paths of these files.
+                // Leave out the CA file's path: this message goes to an untrusted peer.
                 Err(refusal::of_certificate(
                     &error,
                     "the authorities of this node",
@@ -139,7 +139,7 @@ impl Trust {
         }
     }
 
-    /// What they are called in messages.
+    /// Describes the trusted CAs, for error messages.
     pub(super) fn name(&self) -> String {
         match &self.0.file {
             Some((path, _)) => format!("the authorities in '{}'", path.display()),
@@ -200,7 +200,7 @@ struct Verifier {
     provider: Arc<CryptoProvider>,
     /// The file and its first content, or `None` for the system's authorities.
     file: Option<(PathBuf, Vec<u8>)>,
-    /// It is empty until the system's authorities are loaded.
+    /// The current verifiers. With the system's CAs, empty until first use.
     roots: ArcSwapOption<Roots>,
 }
 

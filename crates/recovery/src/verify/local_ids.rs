@@ -1,4 +1,4 @@
-//! Explains the folders of a stopped node that are not named by a UUID which clients know.
+//! Explains a stopped node's database folders that are named by an internal id, not by a UUID that clients see.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,8 @@ use tidemark_protocol::{CatalogueEntry, LocalId};
 
 const READ_WAIT: Duration = Duration::from_secs(60);
 
-/// Returns a line for each moved or hidden database. It reads a temporary copy of the catalogue, because opening writes.
+/// Returns a line for each moved or hidden database. It reads a temporary copy of the catalogue, because opening a database writes to
+/// its files.
 pub(super) fn explain(databases: &DiskPath) -> anyhow::Result<Vec<String>> {
     let copy = TempDir::with_prefix_in(".tmp", &databases.with_path(std::env::temp_dir()))?;
     for file in databases.join(LocalId::CATALOGUE.to_string()).list()? {

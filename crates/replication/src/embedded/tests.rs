@@ -1,4 +1,4 @@
-//! Clients that ask in any order, at leaders that come and go, always end with the newest state.
+//! Embedded replicas always reach the newest state, in any order of requests and leader changes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,7 +19,7 @@ struct Model {
     record: Option<Generations>,
 }
 
-/// A copy, and where its client believes to be.
+/// A client's copy, with the generation and frame count that the client reports.
 #[derive(Clone)]
 struct Copy {
     pages: Vec<u64>,
@@ -66,7 +66,7 @@ impl Model {
         let mut written: BTreeSet<usize> = (before..self.pages.len()).collect();
         written.extend((0..2).map(|_| self.random.usize(0..self.pages.len())));
         for page in &written {
-            // Now and then its old content again.
+            // Halving the version makes some writes leave a page's content unchanged.
             self.pages[*page] = self.seq / 2;
         }
         let numbered = written
@@ -86,7 +86,7 @@ impl Model {
             if self.random.u8(0..10) > 0 {
                 return self.track.as_ref().unwrap();
             }
-            // As if the list were too long.
+            // Start a new page log, as if the list of pages were too long.
             (known, since) = (Some(track.generations), Some(track.since.clone()));
         } else if self.random.bool() {
             since = known.map(|known| self.written(known.since));
@@ -103,7 +103,7 @@ impl Model {
         self.track.insert(begun)
     }
 
-    /// One request of a client. Whether it is up to date.
+    /// Handles one request of a client. Returns whether its copy is up to date.
     fn answer(&mut self, copy: &mut Copy) -> bool {
         let wanted = Wanted::Frames {
             generation: copy.generation,
@@ -202,7 +202,7 @@ fn generation_below_the_range_is_refused() {
     }
 }
 
-/// A recovered cell does not know which numbers were given out after its backup was made.
+/// A recovered cell does not know which generation numbers were given out after its backup was made.
 #[test]
 fn new_range_lies_far_from_the_old_one_and_has_room() {
     let mut random = fastrand::Rng::with_seed(1);
@@ -218,7 +218,7 @@ fn new_range_lies_far_from_the_old_one_and_has_room() {
     }
 }
 
-/// Another database of the same name must not use a number again.
+/// Another database of the same name must not reuse a generation number.
 #[test]
 fn numbers_only_rise() {
     let at = Model::new(0).at();

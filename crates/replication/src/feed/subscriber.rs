@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use crate::source::Withheld;
 
-/// The most unconfirmed transactions that are recorded per replica, for its lag. Beyond this, the reported age is that of a later
-/// one.
+/// The most unacknowledged transactions tracked per replica to measure its lag. Beyond this limit, the lag is measured from a later
+/// transaction.
 const UNCONFIRMED_MAX: usize = 65_536;
 
 /// One connected replica.
@@ -30,15 +30,15 @@ pub(crate) struct Subscriber {
 #[derive(Debug, Default)]
 struct State {
     followed: HashSet<LocalId>,
-    /// The databases that changed since the stream last looked.
+    /// The databases that changed since the last `take_changes`.
     changed: HashSet<LocalId>,
-    /// The subscriptions that ended since then.
+    /// The subscriptions that ended since the last `take_changes`, each with its reason.
     withheld: BTreeMap<LocalId, Withheld>,
     unconfirmed: HashMap<LocalId, VecDeque<(Position, Instant)>>,
     unconfirmed_count: usize,
-    /// The positions that its readers see, as it reported them.
+    /// The position that the replica last reported as visible to its readers, per database.
     applied: HashMap<LocalId, Position>,
-    /// The round trip of the newest message that it answered.
+    /// The round-trip time of the last message that the replica acknowledged.
     round_trip: Option<Duration>,
     children: Vec<ReplicaStatus>,
 }
@@ -80,7 +80,7 @@ impl Subscriber {
         self.wake.notified().await;
     }
 
-    /// Subscribes to a database, of which the replica has the state `applied`.
+    /// Subscribes to a database. `applied` is the position of the replica's copy, if it has one.
     pub(crate) fn follow(&self, database: LocalId, applied: Option<Position>) {
         let mut state = self.state.lock();
         state.followed.insert(database);
@@ -99,7 +99,7 @@ impl Subscriber {
         state.forget(database);
     }
 
-    /// Takes the databases that changed, and those that are withheld.
+    /// Takes the databases that changed and the subscriptions that ended since the last call.
     pub(crate) fn take_changes(&self) -> (HashSet<LocalId>, BTreeMap<LocalId, Withheld>) {
         let mut state = self.state.lock();
         (
@@ -191,7 +191,7 @@ impl Subscriber {
             return None;
         }
         let applied = state.applied.get(&database).copied();
-        // A sequence number of an earlier epoch does not say how much is missing.
+        // A sequence number of an earlier epoch cannot be used to count the missing transactions.
         let from = applied.filter(|at| at.epoch == newest.epoch);
         let from = from.map_or(0, |at| at.seq.0);
         let queue = state.unconfirmed.get(&database);

@@ -24,12 +24,12 @@ pub struct Readers<'a> {
     /// The VM steps that a read may take on the thread that received it.
     pub inline_steps_max: u64,
     pub bounds: AnswerBounds,
-    /// What the answer says about this node.
+    /// This node's identity, as reported in the response.
     pub served_by: &'a ServedBy,
 }
 
 impl Readers<'_> {
-    /// Runs the statements on one snapshot, if SQLite says that they only read. Returns the answer and the snapshot's position.
+    /// Runs the statements on one snapshot, if SQLite reports them as read-only. Returns the answer and the snapshot's position.
     ///
     /// Returns `None` if the SQL thread gave no result. In that case, and after `expires`, the request may have lost its statements.
     pub async fn run<T: Borrow<Database> + Send + Sync + 'static>(
@@ -59,7 +59,7 @@ impl Readers<'_> {
         request: &mut Execute,
         expires: Instant,
     ) -> Option<Result<(Rendered, Position), ReadError>> {
-        // The thread borrows the statements, because their parameters can take hundreds of megabytes.
+        // Share the statements with the thread instead of cloning them: their parameters can take hundreds of megabytes.
         let statements = Arc::new(std::mem::take(&mut request.statements));
         let (held, lent) = (Arc::clone(open), Arc::clone(&statements));
         let (asked, bounds, served_by) = (request.clone(), self.bounds, self.served_by.clone());
@@ -71,7 +71,7 @@ impl Readers<'_> {
         let read = database(open)
             .queue_read(self.threads, expires, read)
             .await?;
-        // After the deadline the thread may still have the statements, and the request is over.
+        // Put the statements back, except after a timeout: the thread may still hold them, and the request has failed anyway.
         if !matches!(read, Err(ReadError::Deadline)) {
             request.statements = Arc::unwrap_or_clone(statements);
         }

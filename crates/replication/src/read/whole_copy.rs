@@ -7,7 +7,7 @@ use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_protocol::node::Verification;
 use tidemark_protocol::{Failure, FailureKind};
 
-/// Reserves one of the node's exports. The failure calls their `holders` by that name.
+/// Takes one of the node's export permits. `holders` is the error message's word for the running operations.
 pub fn export_permit(budget: &Budget, holders: &str) -> Result<Reservation, Failure> {
     budget.exports.try_reserve(Holder::NODE, 1).ok_or_else(|| {
         let max = budget.exports.size();
@@ -16,7 +16,7 @@ pub fn export_permit(budget: &Budget, holders: &str) -> Result<Reservation, Fail
     })
 }
 
-/// Returns the failure that the client of an export gets. `of_read` gives it for a failed read.
+/// Converts an export error to the client's `Failure`. `of_read` converts read errors.
 pub fn export_failure(error: ExportError, of_read: impl FnOnce(ReadError) -> Failure) -> Failure {
     match error {
         ExportError::Plan(error) => Failure::bad_request(error.to_string()),

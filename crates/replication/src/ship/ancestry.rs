@@ -1,7 +1,8 @@
 //! Whether a recovered cell builds on a state of an earlier epoch.
 //!
-//! The catalogue records where that epoch ended. A lower sequence number proves nothing: the state may be of another line, such
-//! as the one that the majority continued while the restored voter was cut off. The history has the line that led to the end.
+//! The catalogue records where that epoch ended. A lower sequence number proves nothing: the state may be of a divergent timeline,
+//! such as the one that the majority continued while the restored voter was cut off. The history has the timeline that led to the
+//! epoch's end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ impl Shipper {
             .source
             .went_through(query.database, query.state, Some(query.end));
         let answer = Lineage::from(lookup.await);
-        // A certain answer never changes. An unknown state may be found when the history grows.
+        // Cache only definite answers, which never change. An unknown state may be found when the history grows.
         if answer != Lineage::Unknown {
             let mut answers = self.ancestry_cache.lock();
             if answers.len() >= ANSWERS_MAX {
@@ -42,7 +43,7 @@ impl Shipper {
         answer
     }
 
-    /// Accepts a replica's WebSocket for such queries, and answers them until the replica has no more.
+    /// Accepts a replica's WebSocket for ancestry queries, and answers them until the replica has no more.
     pub fn accept_ancestry(
         self: Arc<Self>,
         mut admitted: Admitted,

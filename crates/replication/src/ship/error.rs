@@ -8,7 +8,7 @@ use tidemark_protocol::{LocalId, Position, Term};
 use super::images::HashesError;
 use crate::stream::{CLOSE_LACKS, CLOSE_UNRECORDED, StreamError};
 
-/// The time for the first message to arrive, and for a small one to be sent.
+/// The timeout for receiving a replica's first message, and for sending it a small message.
 pub(super) const REPLICA_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub(crate) enum ShipError {
 }
 
 impl ShipError {
-    /// Returns what tells the replica why its stream ends, if it needs to know.
+    /// Returns the WebSocket close frame for the errors that the replica must handle specially.
     pub(super) fn close_frame(&self) -> Option<CloseFrame> {
         let (code, reason) = if let Self::Lacks { database, .. } = self {
             (CLOSE_LACKS, database.to_string())

@@ -2,12 +2,12 @@
 //!
 //! It reads only those pages. It holds no snapshot while the caller waits for the receiver, because a snapshot makes the WAL grow.
 //!
-//! 1. *Early pages* come before the image's beginning, if the receiver takes them. Each step reads them from the newest state.
-//!    A pass sends all that differed when it began. Passes repeat while they get clearly shorter.
+//! 1. *Early pages* are sent before `ImageBegin`, if the receiver supports them. Each step reads them from the newest state. A pass
+//!    sends all that differed when it began. Passes repeat while they get clearly shorter.
 //! 2. The rest comes from one snapshot, which gives the image its position. If that is more than one step, it is first copied to a
 //!    temporary file. So an image ends even if the database changes faster than the link carries.
 //!
-//! Without room for that file, the image fails as soon as a page changes that it has yet to send.
+//! Without disk space for that file, the image fails as soon as a page changes that it has yet to send.
 
 #[cfg(test)]
 mod tests;
@@ -26,7 +26,7 @@ use crate::stream::{PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage};
 const STEP_PAGES: usize = 256;
 /// Most pages that one step copies to the temporary file.
 const SAVE_PAGES: usize = 4096;
-/// Fewer pages are not worth a pass of early pages.
+/// With fewer differing pages than this, the sender skips the early passes and sends them from the final snapshot.
 const PASS_PAGES_MIN: usize = 8;
 
 /// Why an image cannot be made.
@@ -58,11 +58,11 @@ impl From<ImageError> for Failure {
 #[derive(Debug)]
 pub struct ImageSender {
     term: Term,
-    /// The hashes of the receiver's pages, with the early pages that were sent.
+    /// The hashes of the receiver's pages, updated as pages are sent ahead of `ImageBegin`.
     theirs: Vec<u64>,
     /// The pages that this pass has yet to send, with the hashes that they had when it began.
     due: VecDeque<(PageNo, u64)>,
-    /// The next pass sends early pages only if it has at most so many.
+    /// Another pass ahead of `ImageBegin` runs only if at most this many pages differ.
     pass_pages_max: usize,
     stage: Stage,
 }
@@ -70,9 +70,9 @@ pub struct ImageSender {
 #[derive(Debug)]
 enum Stage {
     Early,
-    /// So many of the due pages are in the file.
+    /// The pages in `due` are being copied to the temporary file. The number counts those copied so far.
     Saving(Box<Snapshot>, SavedPages, usize),
-    /// The image has begun. The file has the due pages, if there was room.
+    /// `ImageBegin` was sent. The temporary file has the remaining pages, if there was disk space for it.
     Rest(Option<SavedPages>),
     Ended,
 }
@@ -80,7 +80,7 @@ enum Stage {
 type Messages = Result<Vec<SourceMessage>, ImageError>;
 
 impl ImageSender {
-    /// `theirs` has the hashes of the receiver's pages. `resumes` says that it takes early pages.
+    /// `theirs` has the hashes of the receiver's pages. `resumes` is whether it accepts pages before `ImageBegin`.
     pub fn new(term: Term, theirs: Vec<u64>, resumes: bool) -> Self {
         Self {
             term,
@@ -91,10 +91,10 @@ impl ImageSender {
         }
     }
 
-    /// Sends the whole image. Before each step `open` returns the copy, and either function gives up by failing.
+    /// Sends the whole image. `open` returns the database before each step. An error from `open` or `sink` aborts the transfer.
     ///
-    /// `sink` frames the messages of one step, and waits for the receiver. While it gets an empty list a snapshot is held, so
-    /// it must then return soon.
+    /// `sink` frames the messages of one step, and waits for the receiver. It must return quickly when given an empty list, because a
+    /// snapshot is held during that call.
     pub async fn send<E, O, S>(
         mut self,
         threads: &dyn Threads,
@@ -139,7 +139,7 @@ impl ImageSender {
     fn next_pass(&mut self, database: &Database) -> Messages {
         let (id, snapshot) = (database.id(), database.snapshot()?);
         let ours = snapshot.known_hashes();
-        // The receiver keeps pages beyond the end, and the database may grow again.
+        // Never shrink the list: the receiver keeps pages beyond the database's end, and the database may grow again.
         self.theirs.resize(self.theirs.len().max(ours.len()), 0);
         let pages = (1..).map(PageNo).zip(ours).zip(&self.theirs);
         let differing = pages.filter(|((_, ours), theirs)| ours != *theirs);
@@ -224,7 +224,7 @@ impl ImageSender {
         })
     }
 
-    /// Continues an image that has begun.
+    /// Returns the next pages after `ImageBegin`, followed by `ImageEnd` if they are the last.
     fn rest(
         &mut self,
         database: LocalId,
@@ -246,7 +246,7 @@ impl ImageSender {
     }
 }
 
-/// Reads the next of the due pages into messages.
+/// Removes up to `STEP_PAGES` pages from `due`, and reads them into messages.
 fn take_step(
     database: LocalId,
     due: &mut VecDeque<(PageNo, u64)>,

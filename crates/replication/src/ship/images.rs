@@ -1,4 +1,4 @@
-//! The images on their way to one replica. They take turns, so a large one holds no small one back.
+//! The database images being sent to one replica. They are sent round-robin, so a large one does not block a small one.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::{poll_fn, ready};
@@ -14,27 +14,27 @@ use super::{ImageError, ImageSender, Shipper};
 use crate::feed::After;
 use crate::stream::SourceMessage;
 
-/// Images that are made at once. A replica asks for no more.
+/// The most images sent concurrently. A replica never requests more.
 const IMAGES_MAX: usize = 32;
-/// The most messages of an image that wait for the connection.
+/// The capacity of each image's queue of outgoing messages.
 const MESSAGES_AHEAD: usize = 4;
-/// A larger transaction may take longer than a connection lasts.
+/// Sending a larger transaction may outlast the connection, so a reconnecting replica gets a resumable image instead.
 const LARGE_TRANSACTION_BYTES: usize = 4 << 20;
-/// How long an image waits for readers to see what is committed, and how often it looks.
+/// The timeout and poll interval of the wait for committed transactions to be applied before an image is read.
 const APPLY_WAIT: Duration = Duration::from_secs(30);
 const APPLY_LOOK_EVERY: Duration = Duration::from_millis(5);
-/// How often an image that waits for the connection checks whether its database is leaving.
+/// How often a transfer that is blocked on the connection checks whether the files are about to be deleted or replaced.
 const LEAVING_LOOK_EVERY: Duration = Duration::from_millis(250);
 
 pub(super) struct Images {
     shipper: Arc<Shipper>,
     term: Term,
-    /// Whether the replica takes early pages.
+    /// Whether the replica accepts pages before `ImageBegin`, which makes a transfer resumable.
     resumes: bool,
     /// The page hashes that the replica has sent so far.
     hashes: HashMap<LocalId, Vec<u64>>,
     waiting: VecDeque<(LocalId, Vec<u64>)>,
-    /// The first has the next turn.
+    /// The transfers in progress, in round-robin order.
     running: VecDeque<Running>,
 }
 
@@ -44,7 +44,7 @@ struct Running {
     position: Option<Position>,
 }
 
-/// What comes next of an image.
+/// The next event of an image transfer.
 pub(super) enum Piece {
     Message(SourceMessage),
     End(LocalId, Position),
@@ -72,8 +72,8 @@ impl Images {
         }
     }
 
-    /// Whether a replica that comes back at this position should get an image instead of the next transaction. A large one may
-    /// have outlasted the last connection. It would begin anew on each, while an image resumes.
+    /// Whether a replica that reconnects at this position should get an image instead of the next transaction. A large transaction
+    /// may have outlasted the last connection, and would restart on each new one, while an image resumes.
     pub(super) fn is_better_from(&self, database: LocalId, position: Position) -> bool {
         let After::Transactions(next) = self.shipper.feed.after(database, position, 0) else {
             return false;
@@ -82,20 +82,20 @@ impl Images {
         self.resumes && next[0].encoded().len() > LARGE_TRANSACTION_BYTES.max(hashes_bytes)
     }
 
-    /// Prepares for the hashes of a database, in place of any earlier image of it.
+    /// Prepares to receive the replica's page hashes of a database, and cancels any earlier image of that database.
     pub(super) fn expect(&mut self, database: LocalId) {
         self.cancel(database);
         self.hashes.insert(database, Vec::new());
     }
 
-    /// Gives up the image of a database. No more of it is returned.
+    /// Cancels the image of a database. `next` returns no more events for it.
     pub(super) fn cancel(&mut self, database: LocalId) {
         self.hashes.remove(&database);
         self.waiting.retain(|(waiting, _)| *waiting != database);
         self.running.retain(|image| image.database != database);
     }
 
-    /// Takes hashes, if they are expected. The last ones start the image.
+    /// Adds the replica's page hashes, if they were requested. The last batch starts the image transfer.
     pub(super) fn add_hashes(
         &mut self,
         database: LocalId,
@@ -121,7 +121,7 @@ impl Images {
         Ok(())
     }
 
-    /// Waits for the next piece of any image. Dropping the future loses nothing.
+    /// Waits for the next event of any image transfer. Cancel-safe.
     pub(super) async fn next(&mut self) -> Piece {
         self.start_waiting();
         let ready = poll_fn(|context| {
@@ -161,7 +161,7 @@ impl Images {
     }
 }
 
-/// Makes the messages of one image. After any failure they stop without an end.
+/// Produces the messages of one image. On any failure the channel closes without an `ImageEnd`.
 async fn make(
     shipper: Arc<Shipper>,
     database: LocalId,
@@ -172,7 +172,7 @@ async fn make(
         return;
     };
     let is_wanted = || !open.is_leaving() && !to.is_closed();
-    // The feed may not continue an older state, and the replica may have a newer one.
+    // Wait until all commits are applied: the feed may not continue from an older state, and the replica may be ahead of it.
     let committed = shipper.feed.newest(database);
     let applied = async {
         let positions = || open.database().position().zip(committed);
@@ -183,7 +183,7 @@ async fn make(
             sleep(APPLY_LOOK_EVERY).await;
         }
     };
-    // The error `None` means that the image is no longer wanted.
+    // The error `None` means that the transfer was cancelled.
     let copy = || ready(is_wanted().then(|| Arc::clone(open.database())).ok_or(None));
     let sink = |messages: Vec<_>| async {
         for message in messages {

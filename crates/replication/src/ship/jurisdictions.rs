@@ -15,8 +15,8 @@ use crate::source::Withheld;
 ///
 /// A database that is not listed is shipped nowhere, because it may have a jurisdiction that this node does not know yet.
 ///
-/// When a database leaves the list, its subscriptions end before the call returns. So no later answer to a freshness probe
-/// vouches for a database that another cell may write by then.
+/// When a database leaves the list, its subscriptions end before the call returns. So no later answer to a freshness probe covers a
+/// database that another cell may write by then.
 #[derive(Debug)]
 pub struct Jurisdictions {
     shipped: RwLock<HashMap<LocalId, Option<String>>>,

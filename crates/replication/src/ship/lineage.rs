@@ -1,8 +1,8 @@
 //! Whether a database of this cell went through a state that a replica holds.
 //!
-//! A replica gets only what was committed, and a leader has all of that. So a leader lacks such a state only if the cell was
-//! started from an old copy of its disks. Positions alone do not always show it: the cell may have written more since than it
-//! had lost.
+//! A replica gets only what was committed, and a leader has all of that. So a leader lacks a replica's state only if the cell was
+//! started from an old copy of its disks. Positions alone do not always show it: the cell may have written more since than it had
+//! lost.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::Shipper;
 use crate::stream::Lineage;
 
-/// Time for opening a database or reading its history.
+/// The timeout for opening a database or reading its history.
 const LOOKUP_WAIT: Duration = Duration::from_secs(30);
 
 impl Shipper {
@@ -34,7 +34,7 @@ impl Shipper {
         found.unwrap_or(Lineage::Unknown)
     }
 
-    /// Looks again with the database open. A damaged copy may be behind its own cell, and proves nothing.
+    /// Repeats the feed lookup with the database open. A damaged copy may be behind its own cell, so it yields `Unknown`.
     async fn in_open_files(&self, database: LocalId, state: Position) -> Lineage {
         match self.source.open(database).await {
             Some(open) if !open.is_damaged() => self.feed.lineage(database, state),

@@ -13,12 +13,12 @@ use tidemark_host::Scrape;
 
 use crate::feed::Feed;
 
-/// Replicas with gauges of their own.
+/// The most replicas that get per-replica gauges.
 const METERED_REPLICAS_MAX: usize = 256;
 
 type ReplicaLabels = [(&'static str, String); 2];
 
-/// What a shipper counts. Clones share the counters.
+/// The shipper's metrics. Clones share the counters.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     pub(super) replicas: Gauge,

@@ -50,10 +50,10 @@ use crate::stream::{
     PAYLOAD_BYTES_MAX, RESUMES, TOLD_VOTERS, says,
 };
 
-/// The largest message of a replica, which is one with page hashes.
+/// The size limit of a message from a replica. The largest are those with page hashes.
 const REPLICA_MESSAGE_BYTES_MAX: usize = 2 << 20;
 const _: () = assert!(REPLICA_MESSAGE_BYTES_MAX < ENVELOPE_BYTES + PAYLOAD_BYTES_MAX);
-/// The time for looking up a replica's catalogue in the history. The replica waits longer than this for the handshake.
+/// The timeout for looking up a replica's catalogue position in the history. The replica's handshake timeout is longer.
 const LINEAGE_WAIT: Duration = Duration::from_secs(2);
 
 /// The settings of a [`Shipper`].
@@ -81,7 +81,7 @@ pub struct Shipper {
     threads: Arc<dyn Threads>,
     stop: CancellationToken,
     metrics: Metrics,
-    /// At a parent, the source alone decides what is shipped.
+    /// Whether this node is a parent replica. If so, `jurisdictions` is not checked, and `source` alone decides what is shipped.
     is_parent: bool,
     orphans: Pool,
 }
@@ -146,7 +146,7 @@ impl Shipper {
         })
     }
 
-    /// Begins the stream under this introduction, or says why the replica cannot have it.
+    /// Upgrades to a WebSocket and starts the stream, with `introduction` in the response headers, or returns an HTTP error.
     pub fn upgrade(
         self: Arc<Self>,
         introduction: Introduction,
@@ -203,7 +203,7 @@ impl Shipper {
         self.metrics.images.inc();
     }
 
-    /// Describes this node to a replica. Returns `None` if this node must not ship now.
+    /// Returns this node's half of the stream handshake, or `None` if this node must not ship now.
     async fn introduce(&self, cluster: ClusterId, holds: Option<Holds>) -> Option<Introduction> {
         let term = (*self.source.term().borrow())?;
         let catalogue = match holds {

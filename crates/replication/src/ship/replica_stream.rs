@@ -9,9 +9,9 @@
 //!
 //! A replica's freshness [`Probe`] is answered in three steps:
 //!
-//! 1. The source confirms that it leads, or a parent has that confirmed. Everything that was committed before is then in the
-//!    feed and marked as changed, unless its database is marked as withheld.
-//! 2. The stream sends whatever of that it has not sent yet.
+//! 1. The source confirms that it leads, or a parent replica probes its own source. Everything that was committed before is then in
+//!    the feed and marked as changed, unless its database is marked as withheld.
+//! 2. The stream sends those of these transactions that it has not sent yet.
 //! 3. The stream sends the answer.
 //!
 //! One probe is handled at a time, and the next one is the newest. Databases that await an image are left out, because the replica
@@ -47,9 +47,9 @@ use crate::stream::{
 
 /// The bytes that are sent of one database before the next one is served.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The most messages of a replica that wait to be handled.
+/// The capacity of the queue of messages received from a replica.
 const MESSAGES_AHEAD: usize = 64;
-/// The time for recording a new replica. The replica waits longer than this for its welcome.
+/// The timeout for registering a new replica with the cell. The replica's timeout for `Welcome` is longer.
 const RECORD_WAIT: Duration = Duration::from_secs(4);
 /// Time for a replica to close its side of a stream.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
@@ -57,19 +57,19 @@ const CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// busy disk reads nothing but still sends probes.
 const UNANSWERED_MAX: u32 = 20;
 
-/// What a replica said in its request for the stream.
+/// The parameters of a replica's HTTP request for the stream.
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// The proof that it knows a secret.
+    /// The proof that the replica has authenticated with a secret.
     pub(crate) admitted: Admitted,
     pub(crate) url: Option<String>,
     pub(crate) wants_voters: bool,
-    /// Whether it wants large messages compressed.
+    /// Whether the replica accepts compressed messages.
     pub(crate) packed: bool,
-    /// Whether it takes pages before the beginning of their image.
+    /// Whether the replica accepts an image's pages before `ImageBegin`.
     pub(crate) resumes: bool,
     pub(crate) knows_cells: bool,
-    /// A child holds this while it is connected.
+    /// The permit that a child replica holds while connected. It limits the children that fall back to the leader.
     pub(crate) _orphan: Option<Reservation>,
 }
 
@@ -101,14 +101,14 @@ async fn read(
         let result = match message {
             Ok(Message::Binary(bytes)) => ReplicaMessage::decode(&bytes).map_err(Into::into),
             Ok(Message::Close(_)) => Err(ShipError::Closed),
-            // A proxy on the way sent it. The socket answers pings.
+            // Ignore a proxy's keep-alive frames. The WebSocket library answers pings.
             Ok(Message::Ping(bytes) | Message::Pong(bytes)) if !begins_message(&bytes) => continue,
-            // No replica sends one: it may be a message whose kind was damaged.
+            // Replicas never send these frames, so this may be a binary message with a corrupt frame type.
             Ok(Message::Text(_) | Message::Ping(_) | Message::Pong(_)) => Err(ShipError::Frame),
             Err(error) => Err(ShipError::Connection(error.to_string())),
         };
-        // Probes keep coming while a large message is sent. They must leave room in the queue, or they would block the replica's
-        // other messages.
+        // Drop freshness probes when the queue is half full. They keep coming while a large message is sent, and would block the
+        // replica's other messages.
         if matches!(result, Ok(ReplicaMessage::Ask { .. })) && to.capacity() <= MESSAGES_AHEAD / 2 {
             continue;
         }
@@ -144,12 +144,12 @@ struct ReplicaStream<'a> {
     term: Term,
     sent: HashMap<LocalId, Sent>,
     images: Images,
-    /// The databases that got or get an image, until all that follows it is sent.
+    /// Guards that keep a database's transactions in the feed, from the start of its image until the replica has been sent them all.
     holds: HashMap<LocalId, Hold>,
     /// The newest probe that waits to be handled.
     next_probe: Option<Probe<'a>>,
     probe: Option<Probe<'a>>,
-    /// The voters that were last sent. It is `None` if the replica does not want them.
+    /// The list of voters last sent, or `None` if the replica did not request such lists.
     voters_sent: Option<Vec<(NodeId, String)>>,
     /// Heartbeats sent since the replica's last message.
     unanswered: u32,
@@ -232,7 +232,7 @@ impl<'a> ReplicaStream<'a> {
         Ok(stream)
     }
 
-    /// Waits for the record of a replica that the feed lists already. So no operator can have it forgotten meanwhile.
+    /// Waits until the cell has registered a replica. The feed lists it as connected already, so no operator can remove it meanwhile.
     fn record(&self, replica: KnownReplica) -> impl Future<Output = Result<(), ShipError>> + 'a {
         let (shipper, node) = (self.shipper, replica.node);
         async move {
@@ -249,7 +249,7 @@ impl<'a> ReplicaStream<'a> {
         let (shipper, term) = (self.shipper, self.term);
         let mut serving = shipper.source.term();
         shipper.metrics.replicas.inc();
-        // These end the stream even in the middle of a message, because heartbeats must not go on for a term that is over.
+        // The first three branches end the stream even in mid-message, because heartbeats must stop when the term is over.
         let error = tokio::select! {
             biased;
             () = shipper.stop.cancelled() => ShipError::SteppedDown,
@@ -261,7 +261,7 @@ impl<'a> ReplicaStream<'a> {
         self.sender.close(error.close_frame()).await;
         if matches!(error, ShipError::Lacks { .. }) {
             tracing::error!(%error, "a replica has more than this cell");
-            // A socket that is closed with unread bytes is reset, and the replica would not learn why.
+            // Drain the socket: closing it with unread bytes resets it, and the replica would not receive the close reason.
             let drained = async { while self.inbox.recv().await.is_some() {} };
             let _ = timeout(CLOSE_WAIT, drained).await;
         }
@@ -281,7 +281,7 @@ impl<'a> ReplicaStream<'a> {
                 () = self.sender.heartbeats.due() => {
                     self.sender.send_heartbeat().await?;
                     self.send_voters().await?;
-                    // Heartbeats are counted instead of time, because none is sent while a large message leaves.
+                    // The timeout counts heartbeats instead of time, so it pauses while a large message is being sent.
                     self.unanswered += 1;
                     if self.unanswered > UNANSWERED_MAX {
                         let limit = self.shipper.config.heartbeat * UNANSWERED_MAX;
@@ -297,13 +297,13 @@ impl<'a> ReplicaStream<'a> {
         }
     }
 
-    /// Sends the list of voters, if the replica wants it and it has changed.
+    /// Sends the list of voters, if the replica requested it and it has changed.
     async fn send_voters(&mut self) -> Result<(), ShipError> {
         let Some(voters_sent) = &mut self.voters_sent else {
             return Ok(());
         };
         let voters = self.shipper.source.voters().into_iter();
-        // A node that began alone may have no URL.
+        // Skip voters without a usable URL. A node that started as the only voter may have none.
         let reached = voters.filter(|(_, url)| (1..=VOTER_URL_BYTES_MAX).contains(&url.len()));
         let voters: Vec<_> = reached.take(VOTERS_PER_MESSAGE_MAX).collect();
         if voters != *voters_sent {
@@ -313,7 +313,7 @@ impl<'a> ReplicaStream<'a> {
         Ok(())
     }
 
-    /// Continues a probe, now that the source has said whether it leads.
+    /// Continues a freshness probe once the source's leadership check has finished.
     fn on_confirmed(&mut self, leads: bool) {
         let Some(Probe::Confirming(stamp, _)) = self.probe.take() else {
             return;
@@ -387,7 +387,7 @@ impl<'a> ReplicaStream<'a> {
                 self.next_probe = Some(Probe::Confirming(stamp, confirm));
             }
             ReplicaMessage::Children { children } => {
-                // The parent takes the answer to its next probe as proof of these records.
+                // Register new children before continuing: the parent takes the reply to its next probe as proof that they are registered.
                 for child in self.subscriber.set_children(children) {
                     self.record(child).await?;
                 }
@@ -406,8 +406,8 @@ impl<'a> ReplicaStream<'a> {
         database: LocalId,
         position: Option<Position>,
     ) -> Result<(), ShipError> {
-        // From now on commits mark the database; earlier ones are found by the position. This comes before the checks, so that
-        // the stream hears of a database that is withheld just after them.
+        // Subscribe before the checks, so that the stream is notified if the database is withheld just after them. From now on
+        // commits mark the database as changed; earlier ones are found by the position.
         self.subscriber.follow(database, position);
         let (shipper, region) = (self.shipper, &self.subscriber.region);
         let regions = &shipper.config.regions;
@@ -434,7 +434,7 @@ impl<'a> ReplicaStream<'a> {
         Ok(())
     }
 
-    /// Sends no more of a database, and says why.
+    /// Ends the subscription to a database, and sends the reason to the replica.
     async fn withhold(&mut self, database: LocalId, why: Withheld) -> Result<(), ShipError> {
         self.forget(database);
         self.subscriber.unfollow(database);
@@ -445,7 +445,7 @@ impl<'a> ReplicaStream<'a> {
         self.sender.send(message).await
     }
 
-    /// Sends no more of a database.
+    /// Stops sending a database, and drops the stream's state for it.
     fn forget(&mut self, database: LocalId) {
         self.sent.remove(&database);
         self.images.cancel(database);
@@ -490,7 +490,7 @@ impl<'a> ReplicaStream<'a> {
         }
     }
 
-    /// Reports withheld databases, and sends one batch of each changed database.
+    /// Notifies the replica of ended subscriptions, and sends one batch of each changed database.
     async fn send_changes(&mut self) -> Result<(), ShipError> {
         let (changed, withheld) = self.subscriber.take_changes();
         for (database, why) in withheld {
@@ -554,7 +554,7 @@ impl<'a> ReplicaStream<'a> {
                 SourceMessage::ImageEnd { database }
             }
             Piece::Failed(database) => {
-                // Other databases go on. The replica asks again if its catalogue still lists this one.
+                // End only this subscription. The replica subscribes again if its catalogue still lists the database.
                 tracing::warn!(%database, "no whole state could be read for a replica");
                 let why = if self.shipper.is_parent {
                     Withheld::NotYet

@@ -4,8 +4,8 @@
 //! costs money. Bulk, which is images and missed transactions, is compressed only while the link is slower than
 //! [`FAST_BYTES_PER_SECOND`].
 //!
-//! A large message is encoded on a SQL thread, which may take long. Heartbeats go on meanwhile. Otherwise the replica would leave
-//! the silent source, and the message would be encoded again.
+//! A large message is encoded on a SQL thread, which may take long. Heartbeats continue meanwhile. Otherwise the replica would time
+//! out and reconnect, and the message would be encoded again.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -35,11 +35,11 @@ const PACKED_BYTES_MIN: usize = 256;
 
 /// From this size on, what is written between two flushes counts as bulk.
 const BULK_BYTES: usize = 64 << 10;
-/// The speed of the link is measured over this many bytes of bulk.
+/// The link's speed is measured over samples of this many bytes of bulk data.
 const SAMPLE_BYTES: usize = 1 << 20;
-/// A faster link gets bulk uncompressed. This is about the speed of compression.
+/// On a faster link, bulk data is sent uncompressed. This is about the speed of compression.
 const FAST_BYTES_PER_SECOND: f64 = 200e6;
-/// A large message gets the time that a link of this speed needs.
+/// The link speed assumed when computing the send timeout of a large message.
 const SLOWEST_BYTES_PER_SECOND: usize = 32 << 10;
 
 type Connection = Pin<Box<dyn Sink<Message, Error = axum::Error> + Send>>;
@@ -47,9 +47,9 @@ type Connection = Pin<Box<dyn Sink<Message, Error = axum::Error> + Send>>;
 #[derive(Debug, Default)]
 struct LinkSpeed {
     fast: bool,
-    /// The bytes of bulk in the current sample.
+    /// The bytes of bulk data in the current sample.
     bytes: usize,
-    /// Time that the connection took for them.
+    /// The time spent writing the sample's bytes to the connection.
     waited: Duration,
 }
 
@@ -67,7 +67,7 @@ impl LinkSpeed {
 /// The heartbeats of one connection.
 pub(crate) struct Heartbeats {
     term: Term,
-    /// Stamps count from this moment.
+    /// The origin of the heartbeats' timestamps.
     started: Instant,
     ticks: Interval,
 }
@@ -83,7 +83,7 @@ impl Heartbeats {
         }
     }
 
-    /// Resolves when the next one is to be sent.
+    /// Resolves when the next heartbeat is due.
     pub(crate) async fn due(&mut self) {
         self.ticks.tick().await;
     }
@@ -105,7 +105,7 @@ impl Heartbeats {
 pub(crate) struct Sender {
     pub(crate) heartbeats: Heartbeats,
     sink: Connection,
-    /// It is `None` while a thread has it, and if the replica wants no compression.
+    /// The compressor. `None` while a SQL thread uses it, or if the replica did not request compression.
     packer: Option<Packer>,
     link: LinkSpeed,
     /// The bytes of messages since the last flush.
@@ -134,7 +134,7 @@ impl Sender {
         }
     }
 
-    /// Sends a message, and waits until the connection has taken it.
+    /// Sends a message, and flushes the connection.
     pub(crate) async fn send(&mut self, message: SourceMessage) -> Result<(), ShipError> {
         self.feed(message).await?;
         self.flush().await
@@ -175,7 +175,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Has a SQL thread do `work`, and sends the heartbeats that become due meanwhile.
+    /// Runs `work` on a SQL thread, and keeps sending heartbeats meanwhile.
     async fn on_thread<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -190,7 +190,7 @@ impl Sender {
         }
     }
 
-    /// Sends a heartbeat, which is never packed.
+    /// Sends a heartbeat, which is never compressed.
     pub(crate) async fn send_heartbeat(&mut self) -> Result<(), ShipError> {
         // The flush is separate, so that its time counts for the speed of the link.
         self.flush().await?;
@@ -199,7 +199,7 @@ impl Sender {
         in_time(0, self.sink.send(Message::Binary(encoded))).await
     }
 
-    /// Waits until the connection has taken everything.
+    /// Flushes all buffered messages to the connection.
     pub(crate) async fn flush(&mut self) -> Result<(), ShipError> {
         let begun = Instant::now();
         let flushed = in_time(self.fed_bytes, self.sink.flush()).await;
@@ -233,7 +233,7 @@ fn approximate_bytes(message: &SourceMessage) -> usize {
     }
 }
 
-/// Returns the bytes to send, and gives the packer back.
+/// Encodes a message, and compresses it unless it is small or `packer` is `None`. Also returns `packer` for reuse.
 fn encode(
     message: &SourceMessage,
     mut packer: Option<Packer>,
@@ -256,7 +256,7 @@ fn pack(message: &Bytes, packer: &mut Packer) -> std::io::Result<Bytes> {
     Ok(packed.encode())
 }
 
-/// Waits for the connection to take `bytes`. The HTTP server ends a connection that stands still before this deadline.
+/// Awaits a write, with a timeout that grows with `bytes`. The HTTP server closes a completely stalled connection sooner.
 async fn in_time(
     bytes: usize,
     taken: impl Future<Output = Result<(), axum::Error>>,
@@ -286,7 +286,7 @@ mod tests {
         }
     }
 
-    /// Sends 8 MiB over a link that takes so many bytes a second.
+    /// Sends 8 MiB over a simulated link of the given speed.
     async fn send_at(bytes_per_second: usize) -> Result<(), ShipError> {
         let link = sink::unfold((), move |(), message: Message| async move {
             let seconds = message.into_data().len() / bytes_per_second;
@@ -303,7 +303,7 @@ mod tests {
             .await
     }
 
-    /// At stake: the replica would be sent the same transaction time after time, and get no later one.
+    /// With a fixed timeout, the replica would be sent the same transaction again and again, and get no later one.
     #[tokio::test(start_paused = true)]
     async fn a_large_message_has_the_time_that_a_slow_link_needs_and_no_more() {
         let begun = Instant::now();

@@ -1,4 +1,4 @@
-//! How a replica asks whether a recovered cell builds on the states of its copies.
+//! Ancestry queries: a replica checks whether a recovered cell's databases descend from the replica's copies.
 //!
 //! The replica opens a WebSocket at the stream's URL with [`PATH_SUFFIX`]. Each binary message is a JSON array of
 //! [`AncestryQuery`], and its answer is an array with a [`Lineage`] for each.
@@ -7,7 +7,7 @@ use tidemark_catalogue::epoch_ends::AncestryQuery;
 
 use super::Lineage;
 
-/// What follows the path of the stream.
+/// Appended to the stream's path to form the path for ancestry queries.
 pub const PATH_SUFFIX: &str = "/descent";
 /// The most queries in one message.
 pub const QUERIES_MAX: usize = 64;

@@ -1,17 +1,17 @@
-//! Why bytes are not a message of the stream.
+//! Errors of decoding a stream message.
 
 use tidemark_protocol::transaction::TransactionError;
 
 use super::{MAGIC, STREAM_VERSION};
 
-/// Why bytes are not a message of the stream.
+/// Why a stream message could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {
     /// The message is too short, or its length field is wrong.
     #[error("stream message has {got} bytes, expected {expected}")]
     Length { got: usize, expected: usize },
-    /// The bytes are not of this protocol.
+    /// The magic number is wrong.
     #[error("stream message starts with {got:02x?}, expected {want:02x?}", want = MAGIC)]
     Magic { got: [u8; 4] },
     #[error("stream message has version {got}, this build speaks {want}", want = STREAM_VERSION)]
@@ -30,7 +30,7 @@ pub enum StreamError {
     #[error("stream message lists page {page} after page {previous}")]
     Page {
         page: u32,
-        /// The one before it, 0 at the start.
+        /// The previous page number, or 0 for the first page.
         previous: u32,
     },
     #[error("stream message names a region badly: {reason}")]

@@ -1,4 +1,4 @@
-//! What a replica and a source say in the headers of the handshake.
+//! The HTTP headers that a replica and its source exchange in the stream's handshake.
 //!
 //! Each side lists its optional features as words in the header `tidemark-stream`.
 
@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{ClusterId, Epoch, NodeId, Position, Term};
 
-/// With this word a source says that it understands freshness probes. Any other source would end the connection on one.
+/// Feature flag: the source supports freshness probes. A source without it would close the connection on a probe.
 pub const ASKS: &str = "asks";
-/// With this word a replica says that it understands the list of voters.
+/// Feature flag: the replica accepts the list of voters.
 pub const TOLD_VOTERS: &str = "voters";
-/// With this word a replica asks for large messages to be compressed.
+/// Feature flag: the replica requests compression of large messages.
 pub const PACKED: &str = "zstd";
-/// With this word a replica says that it keeps pages that come before an image's beginning. A source says that such pages belong
-/// to that image, and not to one that was given up.
+/// Feature flag for resumable images. A replica with it keeps pages that arrive before `ImageBegin`. A source with it guarantees that
+/// these pages belong to the coming image, and not to a cancelled one.
 pub const RESUMES: &str = "resumes";
-/// With this word a replica says that it knows hidden rows and local ids. A cluster of several cells refuses all others.
+/// Feature flag: the replica supports hidden catalogue rows and local ids. A cluster of several cells requires it.
 pub const CELLS: &str = "cells";
-/// With this word a replica says that it is configured to follow parents. Parents feed no others.
+/// Feature flag: the replica is configured to follow parent replicas. Parents accept only replicas with this flag.
 pub const CHILD: &str = "child";
-/// With this word a source says that it understands a parent's list of children.
+/// Feature flag: the source accepts a parent replica's list of children.
 pub const CHILDREN: &str = "children";
 
 /// The code with which a source closes the stream when a replica holds a state that the source [lacks](Lineage::Lacks). The
 /// reason is the UUID of the database.
 pub const CLOSE_LACKS: u16 = 4001;
-/// The code with which a source closes the stream when its cell cannot commit the record of a new replica.
+/// The code with which a source closes the stream when its cell cannot commit the registration of a new replica.
 pub const CLOSE_UNRECORDED: u16 = 4002;
 
 /// Whether a source's database went through a state that a replica holds.
@@ -51,27 +51,27 @@ impl From<Option<bool>> for Lineage {
     }
 }
 
-/// What a replica holds: the header [`tidemark_protocol::headers::HOLDS`].
+/// The replica's state, sent in the handshake's header [`tidemark_protocol::headers::HOLDS`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Holds {
-    /// The position of its catalogue.
+    /// The position of the replica's catalogue.
     pub catalogue: Position,
 }
 
-/// Who a source is: the header [`tidemark_protocol::headers::SOURCE`].
+/// The source's identity, sent in the handshake's header [`tidemark_protocol::headers::SOURCE`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Introduction {
     pub cluster: ClusterId,
     /// The term of the cell's leader.
     pub term: Term,
-    /// The epoch of its catalogue.
+    /// The epoch of the source's catalogue.
     pub epoch: Epoch,
-    /// Whether its catalogue went through the state that the replica [`Holds`].
+    /// Whether the source's catalogue went through the position that the replica sent in [`Holds`].
     pub catalogue: Lineage,
-    /// The cell whose databases it sends. Earlier versions know only the home.
+    /// The cell whose databases the source sends. Earlier versions omit it, and support only the home cell.
     #[serde(default = "home")]
     pub cell: CellId,
-    /// It is `None` if the source itself leads.
+    /// Set if the source is a parent replica, and `None` if it is the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Parent>,
 }
@@ -79,9 +79,9 @@ pub struct Introduction {
 /// What a parent adds to its [`Introduction`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Parent {
-    /// The leader that it follows. Its children forward requests there.
+    /// The leader that the parent follows. Its children forward requests to this node.
     pub leader: NodeId,
-    /// Whether it can send the cell's catalogue.
+    /// Whether the parent can send the cell's catalogue.
     pub has_catalogue: bool,
 }
 
@@ -89,7 +89,7 @@ fn home() -> CellId {
     CellId::HOME
 }
 
-/// Whether the header `tidemark-stream`, a list with commas, has this word.
+/// Whether the comma-separated header `tidemark-stream` lists this feature flag.
 pub fn says(header: &str, word: &str) -> bool {
     header.split(',').any(|said| said.trim() == word)
 }

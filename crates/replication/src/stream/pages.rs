@@ -29,7 +29,7 @@ impl PagesBuilder {
         self.0.is_empty()
     }
 
-    /// Takes what was collected, leaving none.
+    /// Returns the collected pages, and empties the builder.
     pub fn take(&mut self) -> Pages {
         Pages(self.0.split().freeze())
     }
@@ -47,7 +47,7 @@ impl Pages {
         })
     }
 
-    /// Bytes that they take, numbers included.
+    /// Returns the encoded size in bytes, including the page numbers.
     pub fn bytes(&self) -> usize {
         self.0.len()
     }

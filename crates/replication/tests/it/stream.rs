@@ -1,5 +1,4 @@
-//! The stream's messages come from other machines, perhaps of another version, perhaps of nobody we
-//! know. Whatever arrives is a message or an error.
+//! Stream messages may come from other versions or unknown senders. Any bytes must decode to a message or an error.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -19,7 +18,7 @@ use crate::values::{
 /// Sizes of the fields around which the edits below are made.
 const DATABASE_BYTES: usize = 16;
 
-/// `payload` as a message of `kind`, all sound around it.
+/// Wraps `payload` as a message of `kind`, with a valid header and CRC.
 fn sealed(kind: u8, payload: &[u8]) -> Bytes {
     let mut covered = vec![1, kind, 0, 0];
     covered.extend(u32::try_from(payload.len()).unwrap().to_le_bytes());
@@ -60,7 +59,7 @@ fn every_truncation_behind_a_right_envelope_is_read_or_refused() {
         for length in 0..payload(&whole).len() {
             let cut = sealed(whole[5], &payload(&whole)[..length]);
             if let Ok(read) = ReplicaMessage::decode(&cut) {
-                // A shorter list, or a shorter name, is a message of its own.
+                // A truncated list or name may decode as a different valid message.
                 assert_ne!(read, message, "{name} cut to {length}");
             }
         }

@@ -4,7 +4,7 @@
 //! so it does not run the request twice, and repeats the first answer. So a client that sends each request once gets
 //! its answer, even if the leader was stopped, killed or cut off while it worked.
 //!
-//! - Only a success ends the doubt. A refusal says nothing about the first try, which may still be on its way.
+//! - Only a success settles the outcome. An error proves nothing about the first try, which may still be in flight.
 //! - There is one retry, so that a request which crashes its node does not visit all nodes.
 //! - The retry goes only to a node that reports that it is ready: a proxy may accept connections for a node that is
 //!   gone.
@@ -21,7 +21,7 @@ use crate::http::header;
 use crate::http::options::RequestOptions;
 use crate::leader_search::LeaderSearch;
 
-/// Every answer to statements is longer than this, unless the first answer was too long to remember.
+/// A response to SQL is shorter than this only if it answers a retry and the original was too large to store.
 const ANSWER_BYTES_MIN: u64 = 60;
 
 /// Why a try returned no answer.
@@ -36,14 +36,14 @@ pub(super) enum ForwardError {
 
 /// A request that may have run, with the answer to give unless the retry succeeds.
 pub(crate) struct InDoubt {
-    /// The other node's answer that it does not know the outcome either, or this node's failure to get one.
+    /// The other node's "unknown outcome" response, or this node's failure to get a response.
     pub(crate) outcome: Result<Response, Failure>,
-    /// The node that did not answer, if it gives no sign of life. The retry avoids it.
+    /// The URL of the node that got the request, if it also fails health probes. The retry avoids it.
     pub(crate) silent: Option<String>,
 }
 
 impl ForwardError {
-    /// Builds the error for a node that still gives signs of life.
+    /// Builds an in-doubt error that allows the retry to go to the same node.
     pub(super) fn in_doubt(outcome: Result<Response, Failure>) -> Self {
         Self::InDoubt(InDoubt {
             outcome,
@@ -90,12 +90,12 @@ impl Forwarder {
     }
 }
 
-/// Whether this answer to the retry can stand for the first one.
+/// Whether the response to an in-doubt retry can replace the lost original response.
 pub(crate) fn ends_doubt(answer: &Response, options: &RequestOptions) -> bool {
     let head = answer.headers();
     let length = header::parsed::<u64>(head, CONTENT_LENGTH);
     let is_short = length.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN);
-    // A client that sent an id knows that an answer may be forgotten. Any other client would miss its rows.
+    // A client that sent its own id expects that a replayed response may lack its rows. Other clients do not.
     let is_forgotten =
         head.contains_key(headers::REPEATED) && is_short && options.request.is_none();
     answer.status().is_success() && !is_forgotten

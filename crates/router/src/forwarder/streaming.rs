@@ -1,7 +1,7 @@
 //! Forwards a body that is too large to hold in memory, piece by piece.
 //!
-//! Such a body cannot be sent twice, so there is no search for another node. Sending continues while pieces leave, but
-//! for at most an hour, because only the other node knows when the upload link expires.
+//! Such a body cannot be sent twice, so there is no search for another node. Sending continues while it makes progress, but for at
+//! most an hour, because only the other node knows when the upload link expires.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::DatabaseRoute;
 use crate::http::crc;
 use crate::trace;
 
-/// A stall is noticed after one to two such periods.
+/// The interval of progress checks. A stall is detected after one to two intervals.
 const SILENCE_WAIT: Duration = Duration::from_secs(30);
 
 /// The longest transfer. It equals the default lifetime of a link.
@@ -100,7 +100,7 @@ async fn pause(moved: &AtomicU64) {
     }
 }
 
-/// A body that counts its pieces as they leave.
+/// A body that counts its frames as they are sent.
 struct CountedBody {
     body: Body,
     moved: Arc<AtomicU64>,

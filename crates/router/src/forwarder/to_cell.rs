@@ -19,7 +19,7 @@ use crate::http::options::RequestOptions;
 /// Requests that fail within this time of each other share a probe.
 const PROBE_AGE_MAX: Duration = Duration::from_millis(20);
 
-/// What came of sending a request to a cell.
+/// The outcome of sending a request to a cell.
 pub(crate) enum Sent {
     Answered(Response),
     /// Nothing ran, and the next try should go to this cell at once. `None`: the cell knows nothing of the database.
@@ -30,7 +30,7 @@ pub(crate) enum Sent {
 }
 
 impl Forwarder {
-    /// Sends `outgoing` once. For a request in doubt `retry` is set, and has the node to avoid, if any.
+    /// Sends `outgoing` once. `retry` is set if an earlier try may have run, and holds the node to avoid, if any.
     pub(crate) fn send_to_cell<'r>(
         &'r self,
         route: DatabaseRoute<'r>,
@@ -43,7 +43,7 @@ impl Forwarder {
             if is_far && self.directory.is_removed(cell) {
                 return Ok(Sent::Pointer(None));
             }
-            // A write to a node that may be frozen would be in doubt, so a probe goes first.
+            // Probe first: a write sent to a frozen node would have an unknown outcome.
             let upstream = if is_far && (retry.is_some() || self.directory.is_missed(cell)) {
                 self.far_leader(cell, options.deadline).await
             } else {
@@ -67,7 +67,7 @@ impl Forwarder {
                 Ok(Forwarded::Answered(answer)) => return Ok(Sent::Answered(answer)),
                 Ok(Forwarded::NotRun(Ok(answer))) if has_pointer(&answer) => {
                     let (head, body) = answer.into_parts();
-                    // The connection is only kept if its answer was read.
+                    // Read the response body, so that the connection can be reused.
                     let _ = timeout(PROBE_WAIT, to_bytes(body, PROBE_BYTES_MAX)).await;
                     if let Some(next) = header::text(&head.headers, headers::CELL) {
                         return Ok(Sent::Pointer(next.parse().ok()));

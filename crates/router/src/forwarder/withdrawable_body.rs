@@ -41,7 +41,7 @@ pub(crate) struct Withdrawn;
 pub(crate) struct BodyHandle(Arc<AtomicU8>);
 
 impl BodyHandle {
-    /// Withdraws the body. Returns whether it is certain that the body has not left, and will not.
+    /// Withdraws the body. Returns true if it certainly was not sent, and never will be.
     pub(crate) fn withdraw(&self) -> bool {
         decide(&self.0, WITHDRAWN)
     }

@@ -55,13 +55,13 @@ pub fn add_to_request(head: &Parts, headers: &mut HeaderMap, body: Option<&Bytes
     headers.insert(GUARD, text(message_crc));
 }
 
-/// An incoming request, by its sender.
+/// An incoming request, classified by its sender.
 #[allow(missing_debug_implementations)] // A request may have a token.
 pub enum Arrival<B> {
     Client(Request<B>),
-    /// A node sent it, and its head is intact.
+    /// A request from another node, with an intact head.
     Node(Request),
-    /// A node sent it, and it was damaged. This is the refusal.
+    /// A corrupt request from another node. Holds the error response.
     Damaged(Response),
 }
 
@@ -96,7 +96,7 @@ fn refused(damaged: CrcError) -> Failure {
     Failure::unavailable(text)
 }
 
-/// Returns that failure if a body could not be read because its CRC did not match.
+/// Returns the failure for a corrupt request, if a CRC mismatch in the body caused `error`.
 pub fn as_failure(error: &axum::Error) -> Option<Failure> {
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -121,7 +121,7 @@ pub async fn add_to_response(response: Response) -> Response {
         while let Some(piece) = stream.next().await {
             match piece {
                 Ok(piece) => pieces.push(piece),
-                // A body in memory does not fail. If it did, the other node would miss the CRC.
+                // Reading a body in memory cannot fail. If it did, the other node would reject this response, which has no CRC.
                 Err(error) => return Response::new(Body::from(error.to_string())),
             }
         }

@@ -22,7 +22,7 @@ pub fn from_node(headers: &mut HeaderMap, body: Body) -> Body {
     if headers.remove(NODE_ENCODING).is_none() {
         return body;
     }
-    // With a length that was damaged to zero, nothing would read the body and notice.
+    // Ignore a length of zero: if corruption caused it, the body would never be read and checked.
     let length = header::parsed::<u64>(headers, NODE_LENGTH).filter(|length| *length > 0);
     headers.remove(NODE_LENGTH);
     headers.remove(CONTENT_LENGTH);
@@ -40,7 +40,7 @@ struct Decompressor {
     body: BodyDataStream,
     decoder: Decoder<'static>,
     input: Bytes,
-    /// This many bytes must still come, if the length was announced.
+    /// The decompressed bytes still expected, if the sender declared a length.
     missing: Option<u64>,
     /// The last output filled its buffer, so the decoder may have more.
     has_output: bool,
@@ -67,7 +67,7 @@ impl Decompressor {
         if let Some(missing) = self.missing {
             let bytes = piece.as_ref().map_or(0, Bytes::len) as u64;
             self.missing = Some(missing.checked_sub(bytes).ok_or_else(damaged)?);
-            // A client takes the last byte as success, so that byte waits for zstd's checksum.
+            // A client treats the last byte as success, so hold it back until zstd has verified its checksum.
             let is_whole = match piece {
                 Some(_) => missing > bytes || self.decode().await?.is_none(),
                 None => missing == 0,

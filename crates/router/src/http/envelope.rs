@@ -21,7 +21,7 @@ use tidemark_protocol::{Bookmark, Delivered, Failure, FailureKind, Why, headers}
 
 use crate::http::header::{self, BOOKMARK};
 
-/// These failures are neither caused by the client nor a passing shortage.
+/// The kinds of failure that are server faults: neither caused by the client nor transient.
 pub const FAULTS: [FailureKind; 3] = [
     FailureKind::Unknown,
     FailureKind::Internal,
@@ -71,7 +71,7 @@ pub fn note_repeated(response: &mut Response, bookmark: &Bookmark) {
 
 /// Sets `tidemark-delivered`.
 pub fn note_delivered(response: &mut Response, delivered: Delivered) {
-    // Most reads wait for nothing and miss nothing.
+    // Avoid formatting in the common case: a read that did not wait and is not stale.
     let at_once = delivered.waited < Duration::from_millis(1) && delivered.forwarded.is_none();
     let text = if at_once && delivered.staleness.is_none() {
         HeaderValue::from_static("waited-ms=0")
@@ -92,13 +92,13 @@ pub fn note_forwarded(response: &mut Response, why: Why, waited: Duration) {
     }
 }
 
-/// Builds the response for any other success.
+/// Builds a success response for a result other than that of SQL statements.
 pub fn success(result: &impl Serialize, info: Option<&ResultInfo>) -> Response {
     let result = serde_json::to_vec(result).expect("the API's types are plain data");
     json(StatusCode::OK, Body::from(write_success(&result, info)))
 }
 
-/// Builds the response for a success with something that the caller should know.
+/// Builds a success response that includes a warning.
 pub fn warning(result: &impl Serialize, message: ErrorItem) -> Response {
     let envelope = Envelope {
         result: Some(result),
@@ -131,8 +131,8 @@ pub fn refused(status: StatusCode, body: Vec<u8>, failure: &Failure) -> Response
     to.insert(FAILURE, HeaderValue::from_static(failure.kind.name()));
     let second = Duration::from_secs(1);
     let told = if failure.kind == FailureKind::Unavailable {
-        // The header has whole seconds. Rounding a fraction up would make clients wait far too long
-        // through an election; their own first waits are of that size.
+        // `Retry-After` has whole seconds, so omit it for shorter waits. Rounding up would delay clients far too long during an
+        // election, and their own initial backoff is about right.
         failure
             .retry_after
             .filter(|wait| wait.is_zero() || *wait >= second)

@@ -12,12 +12,12 @@ pub const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
 pub const ENTRY_REGION: HeaderName = HeaderName::from_static(headers::ENTRY_REGION);
 pub const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
 pub const RETRY: HeaderName = HeaderName::from_static(headers::RETRY);
-/// In this header and the next, proxies and nodes pass on the host and scheme that the client used.
+/// The host that the client used, as passed on by proxies and nodes. `FORWARDED_PROTO` has the scheme.
 pub const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 /// A node asks for zstd in this header.
 pub const NODE_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("tidemark-accept-encoding");
-/// The answer to it has this header if it is compressed, and the next if its plain length is known.
+/// Marks a response between nodes as compressed. `NODE_LENGTH` has its uncompressed length, if known.
 pub const NODE_ENCODING: HeaderName = HeaderName::from_static("tidemark-content-encoding");
 pub const NODE_LENGTH: HeaderName = HeaderName::from_static("tidemark-content-length");
 pub const ZSTD: HeaderValue = HeaderValue::from_static("zstd");

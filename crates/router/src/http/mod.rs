@@ -8,9 +8,9 @@ pub mod options;
 
 use tidemark_protocol::{Failure, d1};
 
-/// Load balancers ask here whether to send requests to this node.
+/// The readiness endpoint, by which load balancers decide whether to send requests to this node.
 pub const READY: &str = "/ready";
-/// A node answers here as long as it lives.
+/// The liveness endpoint, which responds as long as the node runs.
 pub const HEALTH: &str = "/health";
 
 pub fn no_database(name_or_id: &str) -> Failure {

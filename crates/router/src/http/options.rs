@@ -30,7 +30,7 @@ pub struct RequestOptions {
     pub form: ValueForm,
     /// Another node forwarded the request to this one.
     pub forwarded: bool,
-    /// The deadline only bounds the way to the leader, which then works for as long as it makes progress.
+    /// The deadline only limits the time to reach the leader, which then works for as long as it makes progress.
     pub is_open_ended: bool,
     /// The router looks for the database's cell, and checks the token itself. So a database that this node lacks is no reason to
     /// refuse the request.
@@ -52,7 +52,7 @@ impl RequestOptions {
         Self::read_in(session.map_err(|error| bad(error.to_string()))?, time, from)
     }
 
-    /// Like [`Self::read`], for work that the leader ends if it stands still. Only the request can limit its whole time.
+    /// Like [`Self::read`], for work that the leader aborts if it stalls. Only a deadline header limits its total time.
     pub fn read_open_ended(from: &HeaderMap) -> Result<Self, Failure> {
         Ok(Self {
             is_open_ended: !from.contains_key(headers::DEADLINE),
@@ -139,7 +139,7 @@ impl RequestOptions {
         Ok(half)
     }
 
-    /// Returns the deadline that the leader gets for its work, and fails if this one has passed.
+    /// Returns the deadline for the leader's work. Fails if the request's deadline has passed.
     pub fn for_work(&self) -> Result<Deadline, Failure> {
         let left = self.left()?;
         Ok(match self.is_open_ended {
@@ -191,7 +191,7 @@ fn contract(
         }
         (session, bookmark) => session.or(bookmark.map(ReadContract::Bookmark)),
     };
-    // Without a session, any node that meets the bound may answer.
+    // Without a session, any node that meets the staleness bound may answer.
     let read = session.unwrap_or(match wish.freshness {
         Freshness::MaxStaleness(_) => ReadContract::FirstUnconstrained,
         Freshness::Any | Freshness::Linearizable | Freshness::At(_) => ReadContract::Primary,

@@ -9,8 +9,8 @@
 //! 5. If the request certainly did not run there, wait and start over: this node may win the election.
 //! 6. Otherwise return the other node's answer, or the failure. An unknown outcome stays unknown.
 //!
-//! Some requests start over in one more case ([`ExtraRetry`]). Unlike a node of several cells, this one answers a forwarded
-//! request without pointers, and leaves a request in doubt to the forwarder.
+//! Some requests start over in one more case ([`ExtraRetry`]). Unlike with several cells, a forwarded request is never redirected,
+//! and the forwarder does the in-doubt retry.
 
 use tidemark_protocol::{Failure, FailureKind, Why};
 

@@ -1,4 +1,4 @@
-//! Which changes come in which order, and what they cost. Cursors count changes, so these results are a format.
+//! Which changes come in which order, and what they cost. Cursors count changes, so these results must never change.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

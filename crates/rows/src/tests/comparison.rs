@@ -10,7 +10,7 @@ use super::database::{Content, Database, differing, layout, seeds};
 use crate::compare;
 use crate::testing::Generator;
 
-/// For each table with differing rows: those only now, only then, and changed.
+/// For each table that differs: the numbers of rows only in `now`, only in `then`, and changed.
 type Counts = BTreeMap<String, [u64; 3]>;
 
 fn by_pages(now: &Database, then: &Database) -> Counts {

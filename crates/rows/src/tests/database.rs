@@ -1,4 +1,4 @@
-//! A real database, and what SQL says that it holds.
+//! A real database, and its content as read through SQL.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -25,7 +25,7 @@ struct TableCopy {
 #[derive(Clone, Default)]
 struct Mirror {
     tables: BTreeMap<String, TableCopy>,
-    /// These two are about the present transaction.
+    /// `touched` and `changed` cover only the current transaction.
     touched: BTreeSet<String>,
     changed: BTreeSet<(String, String)>,
 }
@@ -78,7 +78,7 @@ impl Mirror {
             "{key} changes twice"
         );
         let (before, after) = (before.map(values), after.map(values));
-        // The text tells -0.0 from 0.0.
+        // Compare the debug text too, which distinguishes -0.0 from 0.0.
         assert!(
             before != after || format!("{before:?}") != format!("{after:?}"),
             "{key} is unchanged"
@@ -200,7 +200,7 @@ fn a_copy_made_of_changes_equals_the_database() {
         );
         let (mut decoder, mut mirror) = follow(&states, &all, |_| ());
 
-        // Net changes lead back. Their order must not depend on the decoder's past, its memory, or pages that are written in vain.
+        // Apply net changes backwards. Their order must not depend on the decoder's history, its memory, or pages rewritten unchanged.
         let mut old = states.last().unwrap();
         for new in states.iter().rev().step_by(13) {
             let (from, to) = (&*old.file, &*new.file);

@@ -14,7 +14,7 @@ const SAMPLE: &str = "CREATE TABLE a(k TEXT PRIMARY KEY, v); CREATE TABLE b(k PR
 #[test]
 fn a_tree_that_contains_itself_is_refused() {
     let mut file = Database::new(SAMPLE).file.to_vec();
-    // This is the last child of the first table's root.
+    // Point the last child pointer of the first table's root at the root itself.
     file[PAGE_SIZE + 11] = 2;
     let error = Decoder::open(&file, Arc::new(layout), Options::default()).unwrap_err();
     assert!(

@@ -6,7 +6,7 @@ use super::Config;
 
 /// The node's certificate and its key. They share a file so that both change at once.
 pub const CERTIFICATE: &str = "certificate.pem";
-/// The authorities that the node trusts.
+/// The CA certificates that the node trusts.
 pub const AUTHORITIES: &str = "authorities.pem";
 /// The public keys of signed tokens.
 pub const TOKEN_KEYS: &str = "token-keys.pem";
@@ -19,7 +19,7 @@ pub const BACKUP_KEY: &str = "backup.key";
 /// The key that encrypts the node's data directory, if the cluster has such keys.
 pub const DATA_KEY: &str = "data.key";
 
-/// Uses the data key in this folder, if it has one and no other is set. One that may be there but cannot be seen counts too.
+/// Uses the data key in this folder, unless another is set. If checking for the file fails, it is assumed to exist.
 #[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
 pub(super) fn fill_in_data_key(config: &mut Config, folder: &Path) {
     let file = folder.join(DATA_KEY);
@@ -53,7 +53,7 @@ pub(super) fn fill_in(config: &mut Config, folder: &Path) {
         config.replica_secret_file = file(REPLICA_SECRET).filter(|file| file.exists());
     }
     if !config.has_cluster_secret() {
-        // A folder without any secret fails when this file is read.
+        // If the folder has neither secret, keep the missing file's path, so that reading it reports an error.
         let is_needed = !config.has_replica_secret();
         config.cluster_secret_file = file(CLUSTER_SECRET).filter(|file| is_needed || file.exists());
     }

@@ -31,7 +31,7 @@ pub struct PeriodError {
 #[error("'{0}' is not a number of bytes such as 4096, 64KiB, 32MiB or 1GiB")]
 pub struct SizeError(String);
 
-/// Largest first, so that formatting finds the largest that divides.
+/// The size units, largest first, so that formatting picks the largest unit that divides the value.
 const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 impl FromStr for Period {

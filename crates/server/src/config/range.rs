@@ -14,7 +14,7 @@ pub(crate) struct OutOfRange {
     range: Range,
 }
 
-/// The types in which settings count.
+/// The integer types of numeric settings.
 pub(super) trait Number {
     fn get(self) -> Option<u64>;
 }

@@ -61,7 +61,7 @@ impl Secret {
         Self::read(path, &credential_text(&content))
     }
 
-    /// Parses the text of such a file. Errors name `path`.
+    /// Parses the text of a secrets file, with one secret a line. Errors name `path`.
     pub(crate) fn read(path: &Path, text: &str) -> Result<Vec<Self>, SecretFileError> {
         let secrets = text
             .lines()

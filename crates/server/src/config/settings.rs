@@ -58,9 +58,9 @@ macro_rules! settings {
             $(pub $field: $type,)*
             /// The program that converts files for imports and exports. No setting changes it. `None`: the node converts nothing.
             pub converter: Option<PathBuf>,
-            /// The apps also accept test users, whose key is derived from this. No setting changes it.
+            /// If set, apps also accept test users, whose key is derived from this secret. No setting changes it.
             pub test_users: Option<Secret>,
-            /// How many nodes divide the file handles of this process. No setting changes it.
+            /// How many nodes share the file handles of this process. No setting changes it.
             pub nodes_in_process: usize,
             /// Replaces the defaults of a voter's log. No setting changes it.
             pub log_bounds: Option<LogBounds>,
@@ -492,7 +492,7 @@ settings! {
     spool_age: Period => spool_age: Duration = any_spool().age_max;
 }
 
-/// Returns the variable of a setting that was renamed. That is the former one, if only that is set.
+/// Returns the environment variable of a renamed setting: `former` if only that one is set, otherwise `name`.
 pub fn variable(name: &'static str, former: &'static str) -> &'static str {
     let is_set = |name| std::env::var_os(name).is_some();
     if is_set(former) && !is_set(name) {
@@ -503,7 +503,7 @@ pub fn variable(name: &'static str, former: &'static str) -> &'static str {
 }
 
 impl Settings {
-    /// Turns `archive` into the setting that it stands for, unless that is given too.
+    /// Maps the old setting `archive` to `backup` (a URL) or `history_dir` (a folder), unless that setting is given too.
     fn split_archive(&mut self) {
         match self.archive.take() {
             Some(url) if BackupStore::is_url(&url) => _ = self.backup.get_or_insert(url),
@@ -519,12 +519,12 @@ impl Settings {
     }
 }
 
-/// Has the default bounds of a spool.
+/// Returns a spool configuration with a dummy path, for reading its default limits.
 fn any_spool() -> SpoolConfig {
     SpoolConfig::new(DiskPath::system(""))
 }
 
-/// A string, or a list of them.
+/// Deserializes either a string or a list of strings.
 fn one_or_several<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

@@ -52,7 +52,7 @@ fn sample_file_names_every_setting_and_no_other() {
         .map(str::to_owned)
         .collect();
     assert!(flags.len() > 10, "flags are found: {flags:?}");
-    // Settings without a default stand there as comments: `# upstream = "..."`. The table at the end has no flag.
+    // Settings without a default are comments in the sample: `# upstream = "..."`. The table at the end has no flag.
     let keys: Vec<String> = SAMPLE
         .lines()
         .take_while(|line| !line.starts_with('['))
@@ -105,7 +105,7 @@ fn archive_is_the_backup_or_the_folder_of_the_history() {
     );
 }
 
-/// Those that are commented out, too.
+/// Checks that the commented-out settings in `file` parse too.
 fn each_setting_parses(file: &str) {
     for line in file.lines().filter_map(|line| line.strip_prefix("# ")) {
         if line.contains(" = ") {

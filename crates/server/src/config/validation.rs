@@ -342,7 +342,7 @@ fn check_url(setting: &'static str, url: &str) -> Option<Problem> {
     (!is_base_url(&url)).then_some(Problem::Url { setting, url })
 }
 
-/// Whether it is `http://HOST` or `http://HOST:PORT`, or the same with `https`, with an optional slash at the end.
+/// Whether `url` is `http://HOST` or `http://HOST:PORT`, or the same with `https`, with an optional slash at the end.
 pub fn is_base_url(url: &str) -> bool {
     let plain = url.strip_prefix("http://");
     let Some(authority) = plain.or_else(|| url.strip_prefix("https://")) else {

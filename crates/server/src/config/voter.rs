@@ -16,9 +16,9 @@ pub struct HexNodeId(pub NodeId);
 #[serde(try_from = "String")]
 #[display("{:x}={url}", node.0)]
 pub struct Voter {
-    /// Its id.
+    /// The voter's node id.
     pub node: NodeId,
-    /// Base URL under which other nodes reach it.
+    /// The base URL at which other nodes reach the voter.
     pub url: String,
 }
 

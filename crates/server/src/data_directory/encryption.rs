@@ -1,7 +1,7 @@
 //! Whether a data directory is encrypted, and with which key.
 //!
-//! Two lines of `node.toml` say so, and stay plain. They are durable before the first encrypted file is written. A release without
-//! encryption refuses the file, and shows the first of these lines with its comment.
+//! Two lines of `node.toml` record that, and are not encrypted. They are durable before the first encrypted file is written. A
+//! release without encryption refuses the file, and shows the first of these lines with its comment.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -22,14 +22,14 @@ use tracing::{error, info};
 
 use crate::node_keys;
 
-/// The pause before a change of the key is tried again, and how many failures are logged as one.
+/// The pause before a failed key rotation is retried, and the number of failures per log line.
 const TRY_EVERY: Duration = Duration::from_secs(2);
 const TRIES_PER_WARNING: u64 = 30;
 
 /// The content of `node.toml`.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct NodeFile {
-    /// The lines of the identity. A recovery writes none.
+    /// The lines with the node's identity. Empty in a directory that a recovery has just created.
     pub(crate) identity: String,
     record: Option<Record>,
 }
@@ -44,13 +44,13 @@ struct Record {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Extent {
-    /// Some files may still be plain, so nothing reads any.
+    /// Encryption is unfinished. Some files may still be plaintext, so no file is read until it completes.
     Partly,
     Wholly,
 }
 
 impl NodeFile {
-    /// Returns `None` if the directory has none.
+    /// Reads `node.toml`. Returns `None` if the directory has no such file.
     pub(crate) fn read(directory: &DiskPath) -> anyhow::Result<Option<Self>> {
         let path = directory.join(IDENTITY);
         let text = if_there(path.read_to_string());
@@ -71,7 +71,7 @@ impl NodeFile {
         })
     }
 
-    /// Whether a recovery has written it, so that the node has no identity yet.
+    /// Whether a recovery wrote this file, so that the node has no identity yet.
     pub(crate) fn awaits_identity(&self) -> bool {
         self.record.is_some() && self.identity.is_empty()
     }
@@ -96,7 +96,7 @@ impl NodeFile {
         written.with_context(|| format!("cannot write '{path}'"))
     }
 
-    /// Returns the data key, unless the directory is plain. `flag` is what would give the keys.
+    /// Returns the data key, or `None` if the directory is not encrypted. `flag` names the keys' option in errors.
     fn unlock(
         &self,
         directory: &DiskPath,
@@ -133,7 +133,7 @@ impl NodeFile {
     }
 }
 
-/// Fails if a folder has encrypted files, although no `node.toml` says so.
+/// Fails if a folder has encrypted files, although no `node.toml` marks it as encrypted.
 fn check_plain(folder: &DiskPath) -> anyhow::Result<()> {
     if let Some(file) = find_encrypted_file(folder) {
         bail!(
@@ -144,19 +144,19 @@ fn check_plain(folder: &DiskPath) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The keys of a node's directory, which it has locked.
+/// The keys and paths of an encrypted data directory that the node has locked.
 #[derive(Clone, Debug)]
 pub(crate) struct Encryption {
-    /// The directory on the plain disk.
+    /// The data directory, accessed without the encryption layer.
     plain: DiskPath,
-    /// The same on the disk that encrypts.
+    /// The data directory, accessed through the encryption layer.
     pub(super) encrypted: DiskPath,
     key: DataKey,
     keys: NodeKeys,
 }
 
 impl Encryption {
-    /// Checks the keys, and changes nothing. Returns `None` for a plain directory without keys.
+    /// Checks the keys, and changes nothing. Returns `None` for an unencrypted directory without keys.
     pub(super) fn unlock(
         plain: &DiskPath,
         file: Option<&NodeFile>,
@@ -189,7 +189,7 @@ impl Encryption {
             .with_context(|| format!("'{}' has lost its {IDENTITY}", self.plain))
     }
 
-    /// Encrypts the files that are plain. Returns `false` if `goes_on` has stopped that. Blocks.
+    /// Encrypts the remaining plaintext files. Returns `false` if `goes_on` stopped it early. This call blocks.
     pub(crate) fn complete(
         &self,
         own: Incarnation,
@@ -222,9 +222,9 @@ impl Encryption {
         file.write(directory).map(|()| true)
     }
 
-    /// Has the first key wrap the data key. A crash leaves the old wrapping or the new one.
+    /// Rewraps the data key with the first of `keys`. A crash leaves the old wrapping or the new one.
     ///
-    /// The present key must be among the others. Otherwise a file that was overwritten by mistake would void the operator's copy.
+    /// `keys` must include the current key. Otherwise a key file that was overwritten by mistake would invalidate the operator's saved key.
     fn wrap_with(&self, keys: &NodeKeys) -> anyhow::Result<()> {
         let (mut file, key) = (self.file()?, keys.fingerprint());
         file.unlock(&self.plain, Some(keys), "the changed file")?;
@@ -239,12 +239,12 @@ impl Encryption {
         Ok(())
     }
 
-    /// Keeps the directory under the first of the node's keys, as they were at the start or are now in this file. A change that
-    /// fails, as on a full disk, is tried again.
+    /// Keeps the data key wrapped with the node's first key, and watches the key file at `path` for changes. A rotation that fails,
+    /// as on a full disk, is retried.
     pub(crate) async fn follow(&self, path: Option<&Path>) -> Infallible {
         let (tell, mut wanted) = watch::channel(Ok(self.keys.clone()));
         let read = async {
-            // A pipe can be read only once.
+            // Watch only a regular file, because a pipe can be read only once.
             let Some(path) = path.filter(|it| self.plain.with_path(it).is_file()) else {
                 return pending().await;
             };
@@ -294,8 +294,8 @@ fn check_history(files: &PlainFiles, directory: &DiskPath, own: Incarnation) -> 
     Ok(())
 }
 
-/// Returns a folder that a command is to read, on the disk that can. It may be a data directory, its history, copies that it has set aside, or any other.
-/// `flag` is what would give the keys.
+/// Returns `folder` on a disk that decrypts it if needed. It may be a data directory, its history, its set-aside copies, or any other
+/// folder. `flag` names the keys' option in errors.
 pub fn unlock_folder(
     folder: &DiskPath,
     keys: Option<&NodeKeys>,
@@ -311,7 +311,7 @@ pub fn unlock_folder(
     let file = match NodeFile::read(&directory) {
         Ok(Some(file)) if file.record.is_some() => file,
         Err(error) if find_encrypted_file(folder).is_some() => return Err(error),
-        // Those who read a plain folder report what is wrong with it.
+        // Ignore a bad `node.toml` in an unencrypted folder: the command that reads the folder reports its problems.
         Ok(_) | Err(_) => return check_plain(folder).map(|()| folder.clone()),
     };
     ensure!(
@@ -322,7 +322,7 @@ pub fn unlock_folder(
     Ok(key.map_or_else(|| folder.clone(), |key| EncryptedDisk::over(folder, &key)))
 }
 
-/// Makes an empty directory an encrypted one, and returns it on the disk that encrypts.
+/// Sets up encryption for an empty directory, and returns its path on the encrypting disk.
 pub fn encrypt_new_directory(directory: &DiskPath, keys: &NodeKeys) -> anyhow::Result<DiskPath> {
     let (mut file, key) = (NodeFile::default(), DataKey::generate());
     file.set(Extent::Wholly, &key, keys);

@@ -1,4 +1,4 @@
-//! Formats the fields of a log line. They may quote a user's names and values, which must not steer a terminal.
+//! Formats the fields of a log line. They may quote a user's names and values, which must not inject terminal control sequences.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
-/// This is the default format, with control characters spelt out. Tabs and line breaks stay.
+/// The default field format, with control characters escaped. Tabs and line breaks stay.
 pub(super) struct EscapedFields;
 
 impl<'w> FormatFields<'w> for EscapedFields {

@@ -113,13 +113,12 @@ fn moved() -> impl Iterator<Item = (String, String)> {
 
 /// Returns `filter` with a directive added for each moved module that one of its directives selected.
 ///
-/// Of two directives for one target the later counts. So the added ones are ordered from general to specific, and the
-/// user's own come last.
+/// The later of two directives for one target wins. So the added ones are ordered from general to specific, and the user's own come last.
 pub(super) fn with_moved_modules(filter: &str) -> String {
     let directives = filter.split(',').map(|directive| {
         let end = directive.find(['[', '=']).unwrap_or(directive.len());
         let (target, rest) = directive.split_at(end);
-        // A target matches by its first characters, and this one must not match `tidemark_replication`.
+        // Targets match by prefix, so add `::` to keep `tidemark_replica` from matching `tidemark_replication`.
         match target {
             "tidemark_replica" => ("tidemark_replica::", rest),
             _ => (target, rest),
@@ -149,7 +148,7 @@ mod tests {
 
     use super::*;
 
-    /// A module that moves again must be changed in the table too.
+    /// A module that moves again must be updated in `MOVED` too.
     #[test]
     fn every_present_module_exists() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");

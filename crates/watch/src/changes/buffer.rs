@@ -1,4 +1,4 @@
-//! What a decoder shares with its consumers: the recent entries, and the state of the copy.
+//! The buffer that a decoder shares with its consumers: the recent entries, and the status of the local copy.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -14,29 +14,29 @@ use super::entry::Entry;
 pub(super) struct Buffer {
     /// The state that the decoder has reached. It is `None` until the decoder has read the tables.
     pub(super) head: Option<Position>,
-    /// A state that the copy had a moment ago. If `head` is older, the decoder is late.
+    /// A recent position of the local copy. If `head` is older, the decoder is lagging.
     pub(super) applied: Option<Position>,
     /// Why the copy may be missing transactions.
     pub(super) stale: Option<&'static str>,
     /// Consumers get this failure once the decoder has ended.
     pub(super) ended: Option<Failure>,
-    /// The number of spooled entries that were ever added.
+    /// The total number of file-backed entries added so far.
     pub(super) spooled_count: u64,
-    /// Oldest first, and all on the way to `head`. There may be gaps.
+    /// The entries leading up to `head`, oldest first. There may be gaps.
     entries: VecDeque<Arc<Entry>>,
     bytes: Reservation,
-    /// Where the last fill that was claimed begins.
+    /// The start position of the last fill that `claim_fill` granted.
     claimed: Mutex<Option<Position>>,
 }
 
-/// What follows a position.
+/// The result of looking up the entry after a position.
 pub(super) enum Found<'b> {
     Entry(&'b Arc<Entry>),
-    /// Nothing yet.
+    /// The decoder has not passed the position yet.
     Nothing,
-    /// Only the history knows.
+    /// The entry is not buffered, and must be rebuilt from the history.
     Gap,
-    /// The database passed this sequence number without having this state.
+    /// The position is of a divergent history: the database passed its sequence number in another state.
     Lost,
 }
 
@@ -82,7 +82,7 @@ impl Buffer {
         self.trim(context, 1);
     }
 
-    /// Lets a consumer of some tables fill the gap after a position for all, unless the last such fill still runs or did not fit.
+    /// Lets a consumer with a table filter fill the gap after `at` for all tables, unless the last fill still runs or did not fit.
     pub(super) fn claim_fill(&self, at: Position) -> bool {
         let mut claimed = self.claimed.lock();
         let is_free = claimed.is_none_or(|last| matches!(self.after(last), Found::Entry(_)));
@@ -93,15 +93,15 @@ impl Buffer {
         is_granted
     }
 
-    /// Returns where the entries continue, if a gap follows a position.
+    /// Returns the position at which the gap after `at` ends, if there is a gap and an entry follows it.
     pub(super) fn gap_end(&self, at: Position) -> Option<Position> {
         let next = self.entries.get(self.index_after(at))?;
         Some(next.header.base).filter(|base| !at.reached(base))
     }
 
-    /// Adds entries from the history where there is a gap. They have all tables.
+    /// Inserts entries replayed from the history into a gap. They must cover all tables.
     pub(super) fn fill(&mut self, entries: &[Arc<Entry>], context: &Context) {
-        // The replay's next files must still fit.
+        // Keep file-backed entries only while the spool has plenty of space, so that the replay's next files still fit.
         let spool = &context.metrics.spool_bytes;
         let takes_files = spool.used() <= spool.size() / 4;
         let Some(first) = entries.first() else {
@@ -132,7 +132,7 @@ impl Buffer {
 
     /// Moves the head without entries.
     pub(super) fn jump(&mut self, to: Position) {
-        // Otherwise the new state may not build on the entries.
+        // Drop all entries unless `to` is at or after the head in the same epoch, because it may not descend from them.
         let goes_on = |head: Position| head == to || (head.epoch == to.epoch && head.seq < to.seq);
         if !self.head.is_some_and(goes_on) {
             self.remove(|_| true);
@@ -141,7 +141,7 @@ impl Buffer {
         *self.claimed.get_mut() = None;
     }
 
-    /// Drops the oldest entries until the limits are met, but for `kept` of them.
+    /// Evicts the oldest entries until the size limits are met, but keeps at least `kept` entries.
     pub(super) fn trim(&mut self, context: &Context, kept: usize) {
         let metrics = &context.metrics;
         let (all, decoders) = (&metrics.buffer_bytes, metrics.decoders.used().max(1));

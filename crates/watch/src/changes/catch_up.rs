@@ -1,6 +1,6 @@
 //! Makes the entries that the buffer lacks, for one consumer: a snapshot, a net change, or transactions from the history.
 //!
-//! This runs as a task of its own. So it gives back its view and its turn also if the consumer never asks again.
+//! A catch-up is a separate task, so it releases its view and its permit even if the consumer is never polled again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,21 +22,21 @@ use super::pages;
 use super::past::{Past, Replay, differing_pages};
 use super::selection::Selection;
 
-/// A replay ends after so many idle periods in a row, even if no other stream waits.
+/// A replay ends after its consumer has read nothing for this many `replay_idle` periods, even if no other stream waits.
 const IDLE_PERIODS_MAX: usize = 30;
-/// A busy replay keeps its turn so many times as long as it took to begin, because it must then begin anew.
+/// A busy replay keeps its permit for at least this multiple of its startup time, because yielding means starting again.
 const TURN_PER_BEGINNING: u32 = 4;
 
-/// Consecutive entries, or why there are no more.
+/// A batch of consecutive entries, or the error that ended the catch-up.
 type Made = Result<Vec<Arc<Entry>>, Failure>;
 
-/// The consumer's end of the task. Dropping it ends the task.
+/// The consumer's handle to a catch-up task. Dropping it cancels the task.
 pub(super) struct CatchUp {
     made: mpsc::Receiver<Made>,
     has_delivered: bool,
 }
 
-/// The task's end.
+/// The sending half of a catch-up, which its task owns.
 pub(super) struct Producer {
     context: Arc<Context>,
     selection: Arc<Selection>,
@@ -65,7 +65,7 @@ impl CatchUp {
                 outcome = work => outcome,
             };
             if let Err(failure) = outcome {
-                // The consumer may have gone.
+                // Sending fails only if the consumer was dropped.
                 let _ = sender.send(Err(failure)).await;
             }
         });
@@ -75,7 +75,7 @@ impl CatchUp {
         }
     }
 
-    /// Returns `None` when the consumer must look for its next entry anew. It is safe to cancel.
+    /// Returns the next batch, or `None` when the task has finished and the consumer must look up its next entry. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<Made> {
         let Some(made) = self.made.recv().await else {
             return (!self.has_delivered).then(|| Err(interrupted()));
@@ -93,7 +93,7 @@ impl Producer {
     ) -> Result<(), Failure> {
         let selection = Arc::clone(&self.selection);
         self.make_one(move |job| {
-            // The closure must own the copy, and not only its view.
+            // The braces move all of `present` into the closure, not only its view, so that the database stays open.
             let Present { view, .. } = &{ present };
             snapshot(job, &selection, view.position(), &pages::of_view(job, view))
         })
@@ -109,7 +109,7 @@ impl Producer {
             .await
     }
 
-    /// Compares two states. With `guesses_renames` it finds the changes that 0.2.0 found.
+    /// Produces the net change between two states. With `guesses_renames` it detects renames as 0.2.0 did.
     pub(super) async fn net(self, header: Header, guesses_renames: bool) -> Result<(), Failure> {
         let (past, _turn) = self.past(header.base, self.context.config.wait_max).await?;
         self.context.metrics.replays.inc();
@@ -130,8 +130,8 @@ impl Producer {
         .await
     }
 
-    /// Replays the history from a position until the buffer can take over, the consumer is too slow, or others have
-    /// waited long. It waits up to `wait_max` for its turn.
+    /// Replays the history from a position until the buffer has the next entry, the consumer is too slow, or its time slice is over
+    /// and other streams wait. It waits up to `wait_max` for a replay permit.
     pub(super) async fn replay(
         self,
         from: Position,
@@ -146,7 +146,7 @@ impl Producer {
             return Ok(());
         }
         context.metrics.replays.inc();
-        // Only entries of all tables can be shared, which pays if other streams wait.
+        // If other streams are waiting, decode all tables despite the consumer's filter, so that they can share the entries.
         let has_all = selection.request.tables.is_none();
         let is_for_others =
             !has_all && context.replays.is_awaited() && buffer.borrow().claim_fill(from);
@@ -194,10 +194,10 @@ impl Producer {
                 .iter()
                 .position(|it| is_for_others && !selection.can_share(it));
             entries.truncate(unfit.unwrap_or(usize::MAX));
-            // The consumer gets all that precedes a failure.
+            // Send the entries before checking for an error, so that the consumer gets everything up to it.
             room.send(Ok(entries));
             if unfit.is_some() || (is_for_others && outcome.is_err()) {
-                // Its next replay has only its own tables.
+                // The consumer retries with a replay of only its own tables.
                 break;
             }
             replaying = outcome?;
@@ -228,13 +228,13 @@ impl Producer {
         Ok(())
     }
 
-    /// Sends all that this task makes.
+    /// Sends the task's only batch to the consumer.
     fn deliver(&self, entries: Vec<Arc<Entry>>) {
         // The channel is empty, so this fails only if the consumer has gone.
         let _ = self.made.try_send(Ok(entries));
     }
 
-    /// Waits until the consumer has taken the last entries. Returns `None` if the replay must give up its turn.
+    /// Waits for capacity in the channel to the consumer. Returns `None` if the replay must stop and release its permit.
     async fn room(&self) -> Option<mpsc::Permit<'_, Made>> {
         for _ in 0..IDLE_PERIODS_MAX {
             match timeout(self.context.config.replay_idle, self.made.reserve()).await {
@@ -249,15 +249,15 @@ impl Producer {
 
 struct Replaying {
     replay: Replay,
-    /// The first turn makes it.
+    /// Created with the first batch.
     encoder: Option<Encoder>,
-    /// It has all tables, although its consumer wants only some.
+    /// Whether the replay decodes all tables for the shared buffer, although its consumer selected only some.
     is_for_others: bool,
     selection: Arc<Selection>,
 }
 
 impl Replaying {
-    /// Makes about one part's worth of entries, none beyond `gap_end`, and releases the replay.
+    /// Decodes about `part_bytes` of entries, none beyond `gap_end`, and then calls `Replay::release`.
     fn turn(
         &mut self,
         job: &Job,

@@ -1,36 +1,36 @@
-//! The limits of a node's streams of changes.
+//! The limits of a node's change streams.
 
 use std::time::Duration;
 
 use tidemark_host::DiskPath;
 
-/// The limits of a node's streams of changes.
+/// The limits of a node's change streams.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangesConfig {
     /// The folder for temporary files, which have no names.
     pub folder: DiskPath,
-    /// The size of a message, unless one row is larger. A larger transaction comes in parts, from a file.
+    /// The size limit of a message, unless one row is larger. A larger transaction is spooled to a file and sent in parts.
     pub part_bytes: usize,
-    /// The recent changes that one decoder keeps.
+    /// The size limit of one decoder's buffer of recent changes.
     pub buffer_bytes: usize,
-    /// The pages that may wait for one decoder. Beyond it the decoder skips them, and consumers use the history.
+    /// The size limit of the pages queued for one decoder. Beyond it the decoder skips them, and consumers use the history.
     pub inbox_bytes: usize,
-    /// Files leave this much of the disk free, which the history needs to record. Snapshots leave twice as much, because
-    /// below that old history is removed.
+    /// Temporary files leave this much disk space free, so that the history can still be written. Snapshots leave twice as much,
+    /// because below that old history is removed.
     pub free_bytes_min: u64,
-    /// On a small disk they leave one of so many parts instead.
+    /// Caps `free_bytes_min` on a small disk, at the disk's size divided by this number.
     pub free_part_min: u64,
-    /// How long a request waits for the copy, for its decoder, or for its turn.
+    /// How long a request waits for the local copy, for its decoder, or for a replay or snapshot permit.
     pub wait_max: Duration,
-    /// How often a replay whose consumer takes nothing looks whether another stream needs its turn.
+    /// How often a replay with a stalled consumer checks whether another stream is waiting for its permit.
     pub replay_idle: Duration,
-    /// The shortest time after which a busy replay gives its turn to a stream that waits.
+    /// The minimum time that a busy replay runs before it yields its permit to a waiting stream.
     pub replay_turn: Duration,
     /// The longest time between two messages.
     pub heartbeat: Duration,
-    /// How often a decoder looks whether its copy is stale or gone.
+    /// How often a decoder checks whether the local copy is stale or gone.
     pub poll: Duration,
-    /// How long a decoder lives after its last consumer.
+    /// How long a decoder keeps running after its last consumer has left.
     pub linger: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! One stream: a cursor, and the search for what follows it.
+//! One change stream: holds the client's cursor, and finds the entries that follow it.
 
 mod open;
 
@@ -19,7 +19,7 @@ use super::context::{Context, Stop, interrupted};
 use super::entry::{Entry, Header};
 use super::selection::{Reading, Selection, heartbeat, late_heartbeat, lost, with_stale};
 
-/// How long a stream that has begun waits for its turn to replay. A new one is refused much sooner.
+/// How long an established stream waits for a replay permit. A new stream is refused much sooner.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(600);
 
 pub(super) struct Consumer {
@@ -33,12 +33,12 @@ pub(super) struct Consumer {
     /// The next entries, from `catch_up`.
     made: VecDeque<Arc<Entry>>,
     catch_up: Option<CatchUp>,
-    /// Whether the client is still waiting to hear where the stream begins.
+    /// Whether the stream's starting cursor has yet to be sent to the client.
     owes_beginning: bool,
     /// Whether the client was sent [`Item::Stale`], and nothing from a current copy since.
     told_stale: bool,
     heartbeat_at: Instant,
-    /// How long the next replay may wait for its turn.
+    /// How long the next replay may wait for a permit.
     turn_wait: Duration,
     _counted: Reservation,
 }
@@ -47,7 +47,7 @@ impl Consumer {
     /// Waits for the next item of the stream. The call is not safe to cancel.
     pub(super) async fn next(&mut self) -> Result<Item, Stop> {
         let mut item = self.next_item().await.map_err(|failure| {
-            // At the head the buffer has most time left. A net change never comes from it.
+            // Forward only up to the buffer's head, which is evicted last, and then resume locally. Net changes never use the buffer.
             let buffer = self.buffer.borrow();
             let takes_over = buffer.ended.is_none() && !self.selection.request.net;
             let head = buffer.head.filter(|_| takes_over);
@@ -70,7 +70,7 @@ impl Consumer {
 
     async fn next_item(&mut self) -> Result<Item, Failure> {
         loop {
-            // Whatever changes in the buffer from here on ends the wait below.
+            // Mark the buffer as seen, so that any later change wakes the wait below.
             let (stale, applied) = match &*self.buffer.borrow_and_update() {
                 Buffer {
                     ended: Some(failure),
@@ -179,7 +179,7 @@ impl Consumer {
     async fn send(&mut self, mut reading: Reading) -> Result<Item, Failure> {
         let (cursor, count, json) = if reading.entry.is_spooled() {
             let (selection, reading) = (Arc::clone(&self.selection), reading.clone());
-            // Boxed, so that an idle consumer has no room for it.
+            // Boxed, to keep the future of an idle consumer small.
             Box::pin(
                 self.context
                     .run(move |job| selection.part(&reading, &job.context.answer_bytes)),
@@ -219,14 +219,14 @@ impl Consumer {
     }
 }
 
-/// Forwards if the failure is this node's own, and another node leads.
+/// Forwards the stream if the failure is specific to this node and another node leads. Otherwise fails it.
 fn forward_or_fail(
     context: &Context,
     database: DatabaseId,
     mut failure: Failure,
     until: Option<Bookmark>,
 ) -> Stop {
-    // Clients would not reconnect after these.
+    // Report these failures as `Unavailable`, because clients would not reconnect otherwise.
     if matches!(
         failure.kind,
         FailureKind::Deadline | FailureKind::Stale | FailureKind::Unknown

@@ -1,4 +1,4 @@
-//! What all streams of a node share.
+//! The state shared by all change streams of a node.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -33,9 +33,9 @@ pub(super) struct Context {
     pub(super) metrics: Metrics,
     pub(super) decoders: Decoders,
     pub(super) table_bytes: Pool,
-    /// Long rows count here while they are encoded.
+    /// The memory pool for long rows while they are encoded.
     pub(super) statement_bytes: Pool,
-    /// Their messages count here.
+    /// The memory pool for messages that contain long rows.
     pub(super) answer_bytes: Pool,
     pub(super) replays: Turns,
     pub(super) snapshots: Turns,
@@ -103,7 +103,7 @@ impl Context {
         opened.ok().flatten().ok_or_else(|| unreadable(database))
     }
 
-    /// Makes the folder of temporary files, and fails unless its disk has so many times the reserve free. It blocks.
+    /// Creates the temporary folder, and fails unless its disk has `reserves` times the minimum free space. It blocks.
     pub(super) fn check_disk(&self, reserves: u64) -> Result<(), Failure> {
         let config = &self.config;
         let Space { free, all, .. } = config
@@ -121,7 +121,7 @@ impl Context {
     }
 }
 
-/// Work on a SQL thread.
+/// The context of a job on a SQL thread, through which it checks for cancellation.
 pub(super) struct Job {
     pub(super) context: Arc<Context>,
     caller: Weak<()>,
@@ -133,7 +133,7 @@ impl Job {
     }
 }
 
-/// The present state of a copy. The view is dropped first.
+/// A view of the local copy's current state, with the handle that keeps the copy open. The view is dropped first.
 pub(super) struct Present {
     pub(super) view: View,
     _copy: OpenCopy,

@@ -1,8 +1,8 @@
-//! The task that follows one copy and fills its buffer.
+//! The task that decodes one database's transactions into the buffer of its change streams.
 //!
-//! It works in rounds. A round takes a view, and then the batches that led to it. The inbox hears of a batch before any view
-//! shows it, so none is missing unless the copy jumped or the inbox overflowed. Then the decoder begins again at the present.
-//! Later batches wait for the next round, so no event leaves before its state can be read.
+//! It works in rounds. A round takes a view, and then the batches that led to it. The inbox receives a batch before any view shows
+//! it, so none is missing unless the copy jumped or the inbox overflowed. In those cases the decoder restarts at the current state.
+//! Later batches wait for the next round, so no change is sent before its state can be read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ use crate::{CopyInfo, OpenCopy};
 const BUSY_WITHIN: Duration = Duration::from_micros(400);
 /// The pause before a copy that cannot be read is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The buffer drops its spooled entries this long after the last of them.
+/// The buffer evicts its file-backed entries this long after the last one was added.
 const SPOOLED_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The running decoders of a node, by local id and format.
@@ -80,7 +80,7 @@ impl Decoders {
         running.buffer.subscribe()
     }
 
-    /// Offers entries from the history to all consumers of a buffer, if its decoder still runs.
+    /// Adds entries replayed from the history to a shared buffer, if its decoder still runs.
     pub(super) fn fill(
         context: &Context,
         selection: &Selection,
@@ -115,7 +115,7 @@ struct Decoder {
     buffer: watch::Sender<Buffer>,
 }
 
-/// Tells the consumers that a decoder has ended, also if it was aborted or has panicked.
+/// A guard that notifies the consumers when a decoder exits, even if it was aborted or panicked.
 struct Ending<'d>(&'d Decoder, Failure);
 
 impl Drop for Ending<'_> {
@@ -155,7 +155,7 @@ impl Decoder {
         };
     }
 
-    /// Returns when the copy is gone, or no consumer has come for a long time.
+    /// Periodically checks the local copy and trims the buffer. Returns when the copy is gone or the decoder is unused.
     async fn poll(&self) -> Failure {
         let Context { config, copies, .. } = &*self.context;
         let (mut head, mut spooled_count, mut spooled_at) = (None, 0, None);
@@ -166,7 +166,7 @@ impl Decoder {
             if self.retires() {
                 return interrupted();
             }
-            // Without consumers, a copy on demand may be evicted.
+            // Look the copy up only while there are consumers, so that a replica can evict an unused on-demand copy.
             if !self.buffer.is_closed() {
                 match copies.find(self.database) {
                     Some(copy) if copy.id == self.local_id => {
@@ -180,7 +180,7 @@ impl Decoder {
             }
             self.buffer.send_if_modified(|buffer| {
                 buffer.applied = applied_before;
-                // Consumers have had time to take the newest entry unless it is new.
+                // Keep the newest entry if it was added since the last poll: consumers may not have read it yet.
                 let is_new = std::mem::replace(&mut head, buffer.head) != buffer.head;
                 buffer.trim(&self.context, is_new.into());
                 if std::mem::replace(&mut spooled_count, buffer.spooled_count) != spooled_count {
@@ -199,13 +199,13 @@ impl Decoder {
 
     fn observe(&self, copy: &CopyInfo) {
         set_stale(&self.buffer, copy);
-        // A copy may be replaced or found damaged while its files are closed, which no listener hears.
+        // Wake the decoder: listeners are not notified when a closed copy is replaced or found damaged.
         if self.buffer.borrow().head != copy.position {
             self.inbox.published(copy.position);
         }
     }
 
-    /// Leaves the list if the decoder is no longer used. New consumers take the same lock, so none joins meanwhile.
+    /// Unregisters the decoder if it is unused, and returns whether it must exit. The lock keeps new consumers out meanwhile.
     fn retires(&self) -> bool {
         let mut all = self.context.decoders.0.lock();
         let Some(running) = all.get_mut(&self.key()) else {
@@ -225,7 +225,7 @@ impl Decoder {
         running.used.elapsed() >= linger && all.remove(&self.key()).is_some()
     }
 
-    /// Returns when the copy has been unreadable for a while.
+    /// Decodes transactions as they are applied. Returns when the local copy has been unreadable for a while.
     async fn follow(self: &Arc<Self>) -> Failure {
         let mut encoder = None;
         let mut failing: Option<Deadline> = None;
@@ -238,9 +238,9 @@ impl Decoder {
                 Err(failure) => {
                     let wait_max = self.context.config.wait_max;
                     let deadline = failing.get_or_insert_with(|| Deadline::after(wait_max));
-                    // If the head has moved, one transaction has failed. That concerns only the consumers that want it.
+                    // If the head has moved, only one transaction failed to decode, which affects only the consumers that need it.
                     let is_unreadable = is_first && self.buffer.borrow().head == head;
-                    // Reading all tables again and again would not help a node that lacks the memory for them.
+                    // Do not retry on `Overloaded`: rereading all tables would not help a node that lacks the memory for them.
                     let may_pass =
                         failure.kind.retryable() && failure.kind != FailureKind::Overloaded;
                     if is_unreadable && (deadline.has_passed() || !may_pass) {
@@ -266,7 +266,7 @@ impl Decoder {
         self.buffer.borrow().head.expect("the first round sets it")
     }
 
-    /// Brings the buffer to the present. The encoder is at the buffer's head, before and after.
+    /// Advances the buffer to the copy's current state. The encoder is at the buffer's head, before and after.
     async fn round(self: &Arc<Self>, encoder: Option<Encoder>) -> Result<Encoder, Failure> {
         let copy = self.context.open(self.database).await?;
         let this = Arc::clone(self);
@@ -304,7 +304,7 @@ impl Decoder {
                 self.decode(job, &mut encoder, &new.view, &batches)?;
                 return Ok(encoder);
             }
-            // The inbox overflowed meanwhile. Reading all tables again would take as long, and end in the same way.
+            // The inbox overflowed meanwhile. Skip ahead by the differing pages: while all tables were reread, it would overflow again.
             let differing = differing_pages(&old.view.known_hashes(), &new.view.known_hashes());
             encoder.skip(
                 (
@@ -343,7 +343,7 @@ impl Decoder {
             )?;
             state.apply(&written, record.pages_after);
             context.metrics.decoded.inc();
-            // A long round wakes the consumers on the way, or its entries would push each other out.
+            // Wake the consumers after every `part_bytes`, or a long round would evict its own entries before they are read.
             untold_bytes += entry.bytes;
             let tells = untold_bytes >= context.config.part_bytes;
             untold_bytes %= context.config.part_bytes;

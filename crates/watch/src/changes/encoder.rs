@@ -1,4 +1,4 @@
-//! Writes what the walk finds as JSON. Decoders, replays and snapshots all use this, so their events are equal.
+//! Encodes row changes as JSON. Decoders, replays and snapshots all use this module, so their output is identical.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Reads all tables of the state once.
+    /// Creates an encoder at `state`, which reads the selected tables once.
     pub(super) fn open(
         layouts: Arc<CountedLayouts>,
         state: &dyn Pages,
@@ -33,7 +33,7 @@ impl Encoder {
         Self::with(layouts, state, format, options(format, tables))
     }
 
-    /// Like [`Self::open`], but gives the changes that 0.2.0 gave.
+    /// Like [`Self::open`], but detects renames as 0.2.0 did.
     pub(super) fn guessing_renames(
         layouts: Arc<CountedLayouts>,
         state: &dyn Pages,
@@ -62,7 +62,7 @@ impl Encoder {
         })
     }
 
-    /// Moves on to `new`. After a failure it must be dropped.
+    /// Advances to `new`, and returns the changes as an entry. After an error the encoder must be dropped.
     pub(super) fn advance(
         &mut self,
         context: &Context,
@@ -78,7 +78,7 @@ impl Encoder {
         Ok(entry)
     }
 
-    /// Moves on to `new` without an entry.
+    /// Advances to `new`, and discards the changes.
     pub(super) fn skip(
         &mut self,
         (old, new): (&dyn Pages, &dyn Pages),
@@ -228,7 +228,7 @@ fn tidemark(out: &mut Vec<u8>, op: &str, row: Row<'_>, images: [Option<Row<'_>>;
     out.push(b'}');
 }
 
-/// Leaves `source` open, because a row's cursor depends on the tables that its consumer selects.
+/// Writes a Debezium event but leaves its `source` object unclosed: the cursor in it depends on each consumer's table filter.
 fn debezium(out: &mut Vec<u8>, op: &str, row: Row<'_>, images: [Option<Row<'_>>; 2]) {
     out.extend_from_slice(br#"{"op":"#);
     json::string(out, op);
@@ -271,7 +271,7 @@ fn object<'r>(
         json::string(out, name);
         out.push(b':');
         match (format, value) {
-            // Flink reads the number 1 as false.
+            // Write boolean columns as JSON booleans, because Flink reads the number 1 as false.
             (Format::Debezium, ValueRef::Integer(bit @ 0..=1)) if is_boolean(index) => {
                 out.extend_from_slice(if bit == 1 { b"true" } else { b"false" });
             }

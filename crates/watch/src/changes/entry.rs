@@ -12,16 +12,16 @@ use tidemark_protocol::{Failure, FailureKind, Position, RequestId};
 use super::context::{Context, overloaded, unwritable};
 use super::long_rows::{self, LongRows};
 
-/// A run is read and checked as a whole, so it has only this fraction of a part.
+/// A `Run` is read and checksummed as a whole, so its size is limited to `part_bytes` divided by this number.
 const RUNS_PER_PART: usize = 16;
-/// A file takes about this many parts, which keeps it below the limit of a [`Spill`].
+/// A temporary file holds about this many times `part_bytes`, which keeps it below the limit of a [`Spill`].
 const PARTS_PER_FILE: usize = 1024;
 
-/// Names the two states between which the changes of an entry lie.
+/// The positions before and after an entry's changes, with the transaction's time and request id.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Header {
     pub(super) base: Position,
-    /// It equals `base` in a snapshot.
+    /// The position after the changes. It equals `base` in a snapshot.
     pub(super) next: Position,
     pub(super) ts_ms: Option<u64>,
     pub(super) request: Option<RequestId>,
@@ -48,11 +48,11 @@ pub(super) struct Entry {
     pub(super) runs: Vec<Run>,
     /// The old and the new name of each renamed table.
     pub(super) renames: Vec<(String, String)>,
-    /// The same for each table whose changes differ from those of 0.2.0, which guessed renames.
+    /// The old and the new name of each table whose changes differ from those of 0.2.0, which guessed renames.
     pub(super) corrected: Vec<(String, String)>,
-    /// What it counts for in memory. A spooled entry counts as one part, which bounds the open files.
+    /// The size charged to the buffer. A file-backed entry is charged `part_bytes`, which limits the number of open files.
     pub(super) bytes: usize,
-    /// One piece of memory, or mapped files.
+    /// The encoded changes: one buffer in memory, or memory-mapped files.
     bodies: Vec<Bytes>,
     spooled: Option<Reservation>,
 }
@@ -64,7 +64,7 @@ pub(super) struct Run {
     pub(super) count: usize,
     pub(super) range: Range<usize>,
     body: usize,
-    /// A run in a file has one.
+    /// The run's checksum, set only if it is stored in a file.
     crc: Option<u32>,
 }
 
@@ -87,7 +87,7 @@ impl Entry {
 pub(super) struct EntryBuilder<'c> {
     context: &'c Context,
     entry: Entry,
-    /// The lines that are in no file. Their runs have no CRC, and their ranges refer to this.
+    /// The JSON lines not yet written to a file. Their runs have no CRC, and their ranges index this buffer.
     lines: Vec<u8>,
     file: Option<Box<Spill>>,
 }
@@ -178,7 +178,7 @@ impl<'c> EntryBuilder<'c> {
         let spooled = &mut self.entry.spooled;
         let share = spooled.get_or_insert_with(|| Reservation::empty(pool.clone(), Holder::NODE));
         share.grow(self.lines.len());
-        // Snapshots that are read slowly must leave room for other consumers' transactions.
+        // Snapshots get lower limits, so that slowly read ones leave spool space for other consumers' transactions.
         let (quarters, reserves) = match self.entry.header.is_snapshot() {
             true => (3, 2),
             false => (4, 1),

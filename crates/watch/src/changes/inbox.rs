@@ -1,4 +1,4 @@
-//! The batches that a copy has applied and its decoder has not taken yet.
+//! The queue of transaction batches that the local copy has applied and its decoder has not processed yet.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::context::Context;
 
-/// A batch that pins a snapshot, or the file of a large record, counts with this much more, so that only a few can wait.
+/// The extra size charged for a batch that pins a snapshot or a large record's file, so that only a few can be queued.
 const PINNED_BYTES: usize = 16 << 20;
 
 pub(super) struct Inbox {
@@ -50,7 +50,7 @@ impl Inbox {
         }
     }
 
-    /// Removes all batches up to `to`. Returns those after `from`, or `None` if they do not lead from the one to the other.
+    /// Removes all batches up to `to`. Returns those after `from`, or `None` if they do not form a chain from `from` to `to`.
     pub(super) fn take(&self, from: Position, to: Position) -> Option<Vec<Arc<Batch>>> {
         let mut queue = self.queue.lock();
         let due = queue.batches.iter().take_while(|it| to.reached(&it.next()));
@@ -92,7 +92,7 @@ impl Listener for Inbox {
         let mut queue = self.queue.lock();
         queue.published = position;
         if position.is_none() {
-            // A batch may keep the files open, which a repair must replace.
+            // The copy is unreadable. Drop the batches: they may keep its files open, which a repair must replace.
             queue.clear();
         }
         drop(queue);

@@ -1,4 +1,4 @@
-//! Keeps the definitions of tables, which each encoder has for itself, within the node's budget.
+//! Charges each encoder's table definitions to the node's memory budget.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,10 +11,10 @@ use tidemark_rows::{Decoder, Layouts};
 
 use super::context::{Context, overloaded};
 
-/// The error of a layout that does not fit.
+/// The error message for a table layout that exceeds the memory budget.
 const NO_ROOM: &str =
     "this node has no memory for the definitions of so many tables: try again, or another node";
-/// What a column takes besides its name and type, with the allocator's rounding.
+/// The memory of a column without its name and type, including the allocator's rounding.
 const COLUMN_BYTES: usize = size_of::<Column>() + 48;
 
 /// Reserves the memory of each layout that one encoder asks for.
@@ -32,7 +32,7 @@ impl CountedLayouts {
         })
     }
 
-    /// Releases the layouts that new ones have replaced.
+    /// Releases the memory reserved for layouts that `decoder` no longer uses.
     pub(super) fn keep_only(&self, decoder: &Decoder) {
         if self.has_grown.swap(false, Relaxed) {
             let kept: usize = decoder.tables().map(|it| bytes(&it.sql, &it.layout)).sum();
@@ -56,7 +56,7 @@ impl Layouts for CountedLayouts {
     }
 }
 
-/// The names, types and defaults are a second copy of the text at most.
+/// Estimates a layout's memory. The SQL counts twice, because the names, types and defaults are copied from it.
 fn bytes(sql: &str, layout: &Layout) -> usize {
     2 * sql.len() + layout.columns.capacity() * COLUMN_BYTES
 }

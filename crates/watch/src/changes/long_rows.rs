@@ -7,10 +7,10 @@ use tidemark_rows::{LONG_RECORD_BYTES, Row};
 
 use super::context::overloaded;
 
-/// What the long rows of one change take.
+/// The memory needed by the long rows of one change.
 #[derive(Clone, Copy, Default)]
 pub(super) struct LongRows {
-    /// Their records, which are reserved already.
+    /// The size of the rows' SQLite records, which is reserved already.
     pub(super) record_bytes: usize,
     pub(super) json_bytes: usize,
 }
@@ -30,7 +30,7 @@ impl LongRows {
         for row in rows.into_iter().flatten() {
             let record_bytes: usize = row.values.iter().map(length).sum();
             if record_bytes > LONG_RECORD_BYTES {
-                // The key stands a second time.
+                // The key's values appear a second time in the JSON.
                 let key = row.key().map(|(_, value)| as_json(&value));
                 long.json_bytes += row.values.iter().map(as_json).chain(key).sum::<usize>();
                 long.record_bytes += record_bytes;
@@ -40,7 +40,7 @@ impl LongRows {
     }
 }
 
-/// Reserves `more` for a row that has `held` of the pool. Fails with 429 if others have the memory, and with 413 if the pool is too small.
+/// Reserves `more` bytes for a row that already has `held`. Fails with 429 if the pool is in use, and 413 if it is too small.
 pub(super) fn reserve(pool: &Pool, held: usize, more: usize) -> Result<Reservation, Failure> {
     let bytes = held + more;
     pool.try_reserve(Holder::NODE, more).ok_or_else(|| match bytes > pool.size() {

@@ -1,4 +1,4 @@
-//! What the streams of a node hold and do. The bytes are pools of the node's budget, and the other pools only count.
+//! The metrics of change streams. The `_bytes` gauges are pools of the node's budget. The other pools are unlimited.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;

@@ -1,4 +1,4 @@
-//! The states that the walk reads. A page cannot be read once its job is cancelled, which ends the walk.
+//! Page sources for the row decoder. Page reads fail once the job is cancelled, which aborts decoding.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -13,7 +13,7 @@ use tidemark_rows::Pages;
 use super::context::Job;
 use super::long_rows;
 
-/// Pages of the view that [`Rewound`] keeps. Most transactions pass through the same few interior pages.
+/// The most pages that [`Rewound`] caches. Most transactions pass through the same few interior pages.
 const CACHED_PAGES_MAX: usize = 128;
 
 type Page = [u8; PAGE_SIZE];
@@ -64,7 +64,7 @@ pub(super) fn of_past(job: &Job, past: &dyn Pages) -> impl Pages {
     state(job, past.page_count(), |page, into| past.page(page, into))
 }
 
-/// A view without the batches that led to it. Their transactions are then applied again, one at a time.
+/// A view rolled back to before the batches that led to it. Their transactions are then applied again, one at a time.
 pub(super) struct Rewound<'a> {
     job: &'a Job,
     view: &'a View,
@@ -105,7 +105,7 @@ impl<'a> Rewound<'a> {
         })
     }
 
-    /// Returns the state after a transaction with these pages, which ascend.
+    /// Returns the state after a transaction that wrote `written`, which is sorted by page number.
     pub(super) fn after(&self, written: &[(PageNo, &Page)], page_count: u32) -> impl Pages {
         state(self.job, page_count, |page, into| {
             let Ok(at) = written.binary_search_by_key(&page, |(page, _)| *page) else {

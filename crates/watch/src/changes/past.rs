@@ -22,10 +22,10 @@ pub use self::replay::{Replay, ReplayPages, Step};
 ///
 /// | kind | meaning |
 /// |---|---|
-/// | `LostCursor` | The present does not build on that state. |
-/// | `Gone` | No history has it any more. The text names the bookmarks that can be served. |
+/// | `LostCursor` | The current state does not descend from the requested one. |
+/// | `Gone` | No history has the state any more. The text names the bookmarks that can be served. |
 /// | `NoDatabase` | This cell does not own the database, or no longer. |
-/// | a retryable one | The history may exist, but is out of reach. Or this voter has not reached that state yet. |
+/// | a retryable one | The history may exist, but is unreachable. Or this voter has not reached that state yet. |
 #[async_trait]
 pub trait Past: Debug + Send + Sync + 'static {
     /// Whether this voter leads. A follower may lack the newest states, so only the leader should resolve a time.
@@ -34,7 +34,7 @@ pub trait Past: Debug + Send + Sync + 'static {
     /// Returns the position that a moment names. It does not check that the state is still kept.
     async fn resolve(&self, database: DatabaseId, moment: Moment) -> Result<Position, Failure>;
 
-    /// Returns a state that the present builds on, ready to be read. The checksum must match too.
+    /// Opens the past state `at` for reading. It must be an ancestor of the current state, with a matching checksum.
     async fn state(
         &self,
         database: DatabaseId,
@@ -45,14 +45,14 @@ pub trait Past: Debug + Send + Sync + 'static {
     async fn following(&self, database: DatabaseId, at: Position) -> Result<Following, Failure>;
 }
 
-/// What follows a state.
+/// The next step in the history after a given state.
 #[derive(Debug)]
 pub enum Following {
     /// The state is the newest that this voter has applied.
     Nothing,
     /// One or more transactions follow.
     Blocks(Box<dyn Blocks>),
-    /// A recovery gave the same pages this position.
+    /// A recovery began a new epoch at this position, without changing any page.
     Epoch(Position),
     /// The first transaction of a large branch led here from the empty state. The history has only its result.
     FirstState(Position),
@@ -112,10 +112,10 @@ fn no_page(page: PageNo) -> io::Error {
     io::Error::other(format!("the past state has no page {page}"))
 }
 
-/// Takes a written page: the index of its transaction in the block, its number, and its content.
+/// The callback for a written page: the index of its transaction in the block, its number, and its content.
 pub type PutPage<'p> = dyn FnMut(usize, PageNo, &[u8; PAGE_SIZE]) -> io::Result<()> + 'p;
 
-/// Consecutive transactions, in the blocks in which the history has them.
+/// A reader of consecutive transactions from the history, one block at a time.
 pub trait Blocks: Debug + Send {
     /// Whether all blocks were read.
     fn is_done(&self) -> bool;
@@ -128,16 +128,16 @@ pub trait Blocks: Debug + Send {
 /// A transaction without its pages. The change to a new epoch counts as one that writes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Commit {
-    /// The state after it.
+    /// The position after the transaction.
     pub position: Position,
-    /// The number of pages of that state.
+    /// The database's page count after the transaction.
     pub page_count: u32,
-    /// When it was committed, in milliseconds since 1970.
+    /// The commit time, in milliseconds since 1970.
     pub ts_ms: Option<u64>,
     pub request: Option<RequestId>,
 }
 
-/// Returns the pages that a transaction from one state to the other would write, ascending. The arguments are their hashes.
+/// Compares the page hashes of two states, and returns the changed or added pages in ascending order.
 pub fn differing_pages(old: &[u64], new: &[u64]) -> Vec<PageNo> {
     let old = old.iter().chain(std::iter::repeat(&0));
     let pages = (1..).map(PageNo).zip(old.zip(new));

@@ -1,4 +1,4 @@
-//! Makes one consumer's messages from shared entries: picks its tables, cuts parts, and adds cursors.
+//! Builds one consumer's messages from shared entries: filters by table, splits into parts, and adds cursors.
 
 use std::fmt;
 use std::io::Write as _;
@@ -14,12 +14,12 @@ use tidemark_rows::LONG_RECORD_BYTES;
 use super::entry::{Entry, Header, Run};
 use super::long_rows;
 
-/// Room for the fields around the changes.
+/// The bytes allowed for a message's fields other than the changes.
 const FRAME_BYTES: usize = 320;
-/// Room for the fields that are added to each of Debezium's envelopes, without the database's name.
+/// The bytes allowed for the fields added to each Debezium envelope, without the database's name.
 const ENVELOPE_BYTES: usize = 330;
 
-/// What one consumer has asked for.
+/// One consumer's request, with the data needed to build its messages.
 pub(super) struct Selection {
     /// The UUID.
     pub(super) database: DatabaseId,
@@ -29,7 +29,7 @@ pub(super) struct Selection {
     pub(super) part_bytes: usize,
 }
 
-/// An entry that a consumer is reading. Counts are of the selected changes.
+/// A consumer's progress through an entry. The counts include only changes of the selected tables.
 #[derive(Clone)]
 pub(super) struct Reading {
     pub(super) entry: Arc<Entry>,
@@ -42,21 +42,21 @@ impl Selection {
         Bookmark::issue(&self.key, self.database, position)
     }
 
-    /// Whether picking tables from an entry of all tables gives this selection's changes. A table that is renamed into the
-    /// selection must come with all its rows, which only a replay has.
+    /// Whether filtering a shared entry by table yields this consumer's changes. A table that is renamed into the selection must come
+    /// with all its rows, which only a replay provides.
     pub(super) fn can_share(&self, entry: &Entry) -> bool {
         let mut renames = entry.renames.iter();
         renames.all(|(from, to)| self.has(from) == self.has(to))
     }
 
-    /// Whether a node of 0.2.0 has sent the beginning of this entry, and found other changes in it. The rest must be those too.
+    /// Whether a 0.2.0 node issued this mid-entry cursor and decoded the entry differently. The rest must then be decoded its way.
     pub(super) fn counts_guessed_renames(&self, entry: &Entry, cursor: Cursor) -> bool {
         let plain = Inside::check_of(entry.header.next);
         cursor.inside.is_some_and(|it| it.state_check == plain) && self.state_check(entry) != plain
     }
 
-    /// Returns the check of the state that an entry leads to. It is inverted if the changes differ from those of 0.2.0, so that a
-    /// count of one kind is never taken for one of the other.
+    /// Returns a cursor's check value for the state after an entry. It is inverted if the changes differ from those of 0.2.0, so that
+    /// an offset into one list of changes is never applied to the other.
     fn state_check(&self, entry: &Entry) -> u32 {
         let check = Inside::check_of(entry.header.next);
         let mut corrected = entry.corrected.iter();
@@ -85,7 +85,7 @@ impl Selection {
         Ok(Reading { entry, total, sent })
     }
 
-    /// Returns the cursor after `count` changes of an entry that has more.
+    /// Returns a cursor inside an entry, after its first `count` changes.
     pub(super) fn inside(&self, header: &Header, count: usize, state_check: u32) -> Cursor {
         Cursor {
             bookmark: self.bookmark(header.base),
@@ -98,7 +98,7 @@ impl Selection {
         }
     }
 
-    /// Returns the next message, and the number of changes in it.
+    /// Returns the next message: its cursor, its number of changes, and its JSON.
     pub(super) fn part(
         &self,
         reading: &Reading,
@@ -175,7 +175,7 @@ impl Selection {
         Ok((lines, bytes))
     }
 
-    /// Returns the text of Debezium's envelope before a row's cursor, and between that and its number.
+    /// Returns two fixed parts of a Debezium envelope: the text before a row's cursor, and from there to its `total_order`.
     fn envelope(&self, header: &Header) -> Option<(String, String)> {
         (self.request.format == Format::Debezium).then(|| {
             let (db, ts_ms) = (serde_json::json!(self.name), serde_json::json!(header.ts_ms));
@@ -201,7 +201,7 @@ pub(super) fn heartbeat(cursor: Cursor) -> Item {
     empty_message(cursor, cursor.inside.is_none())
 }
 
-/// Says that more follows the cursor, and is not ready. After `stale`, clients would go elsewhere and begin that work again.
+/// A heartbeat that means more changes are being prepared. `stale` would make clients restart that work at another node.
 pub(super) fn late_heartbeat(cursor: Cursor) -> Item {
     empty_message(cursor, false)
 }
@@ -217,7 +217,7 @@ fn empty_message(cursor: Cursor, last: bool) -> Item {
     }
 }
 
-/// Adds to a message why its copy may lack later transactions.
+/// Adds the field `stale` to a message: the reason why the local copy may lack later transactions.
 pub(super) fn with_stale(message: &[u8], reason: &str) -> Vec<u8> {
     let field = format!(r#","stale":{}}}"#, serde_json::json!(reason));
     [&message[..message.len() - 1], field.as_bytes()].concat()

@@ -1,4 +1,4 @@
-//! What is different between two states, row by row and word by word.
+//! Compares two states of a database: their rows and the text of their schemas.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -26,7 +26,7 @@ fn compare(
     Ok(found)
 }
 
-/// Returns the present and the past.
+/// Returns the current and the past database. Both have run `both`, and the current one also `since`.
 fn states(both: &str, since: &str) -> (Arc<TestNode>, Arc<TestNode>) {
     let (now, past) = (TestNode::new(), TestNode::new());
     past.write(both);

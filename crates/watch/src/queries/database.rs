@@ -1,6 +1,6 @@
-//! One copy with watched queries: its table, its listener, and the task that runs its rounds.
+//! One database with watched queries: its table of cached results, its listener, and the task that runs its rounds.
 //!
-//! They end when the copy goes, or when the table is empty and no request uses it. They keep no file open between runs.
+//! They end when the local copy is removed, or when the table is empty and no request uses it. They keep no file open between runs.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,9 +17,9 @@ use super::table::Table;
 use super::{Shared, round, written};
 use crate::{CopyInfo, OpenCopy};
 
-/// The pause after a round that could not read the copy. It doubles, up to the time between checks.
+/// The initial backoff after a round that could not read the local copy. It doubles, up to `check_every`.
 const RETRY_MIN: Duration = Duration::from_millis(10);
-/// The table is tidied this many times within the idle time of an answer.
+/// How many times per `cached_idle_max` the table is scanned for results to evict.
 const TIDIES: u32 = 12;
 pub(super) const UNREADABLE: &str = "this node cannot read its copy of the database now";
 
@@ -34,20 +34,20 @@ pub(super) struct WatchedDatabase {
     pub(super) health: watch::Sender<Health>,
     /// Wakes the sockets that wait for a bookmark.
     pub(super) advanced: Notify,
-    /// Makes the task see whether a round is needed.
+    /// Wakes the database's task to check whether live queries must be rerun.
     pub(super) work: Notify,
     subscribers: AtomicUsize,
     first_subscriber: Notify,
     needs_view: AtomicBool,
     is_unreadable: AtomicBool,
-    /// The shown answers may lack the writes since then. It is `None` while no round is needed.
+    /// The time since which writes may be missing from the published results. `None` while no query needs a rerun.
     lags_since: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
     Fresh,
-    /// The copy is fresh, but rounds do not keep up with it.
+    /// The local copy is fresh, but the live queries do not keep up with its writes.
     Lagging,
     Stale(&'static str),
     Ended(Why),
@@ -128,7 +128,7 @@ impl WatchedDatabase {
         self.work.notify_one();
     }
 
-    /// Asks the node about the copy, and tells the sockets if it is stale or gone, or if rounds lag.
+    /// Checks the local copy, and notifies the sockets if it is stale or gone, or if the live queries lag.
     fn check(&self) {
         let copy = self.shared.copies.find(self.uuid);
         let Some(copy) = copy.filter(|copy| copy.id == self.id && copy.key == self.key) else {
@@ -145,7 +145,7 @@ impl WatchedDatabase {
             let lag = self.lags_since.lock().map(|since| since.elapsed());
             self.set_health(match copy.stale {
                 Some(reason) => Health::Stale(reason),
-                // The checks end with the last subscriber, so the last one must not leave this set.
+                // Checks stop with the last subscriber, so the final check must not leave `Lagging` set.
                 None if lag > Some(self.shared.config.lag_max) && self.has_subscribers() => {
                     Health::Lagging
                 }
@@ -158,7 +158,7 @@ impl WatchedDatabase {
         }
     }
 
-    /// Hands the sockets back to the gateway. The next request starts with an empty table.
+    /// Ends all subscriptions, which the gateway then routes again. The next request starts with an empty table.
     pub(super) fn end(&self, why: Why) {
         let mut databases = self.shared.databases.write();
         if databases
@@ -213,7 +213,7 @@ impl Listener for TableListener {
     }
 }
 
-/// However the task ends, its sockets are told.
+/// The background task of a watched database. Dropping it notifies the sockets, however the task exits.
 struct Task {
     database: Arc<WatchedDatabase>,
     _listening: Listening,
@@ -236,7 +236,7 @@ impl Task {
         let tidy_every = config.cached_idle_max / TIDIES;
         let mut tidied = Instant::now();
         loop {
-            // A check keeps a copy on demand, which cached answers alone must not do.
+            // Check only while there are subscribers: a check keeps an on-demand copy from eviction, which cached results must not do.
             if database.has_subscribers() {
                 sleep(config.check_every).await;
                 database.check();
@@ -249,7 +249,7 @@ impl Task {
             tidied = Instant::now();
             database.table.lock().tidy(tidied);
             if database.table.lock().is_empty() {
-                // Requests get their handle under this lock. The other two are the map's and the task's.
+                // Requests clone the `Arc` under this lock. A count of 2 means that only the map and this task hold it.
                 let mut databases = database.shared.databases.write();
                 let is_listed = databases
                     .get(&database.id)
@@ -276,14 +276,14 @@ impl Task {
             last_begun = begun;
             let has_failed = !is_idle && !round::run(database).await;
             pause = has_failed.then(|| pause.map_or(RETRY_MIN, |last| 2 * last).min(pause_max));
-            // A short failure is usual while the files are replaced.
+            // Report the copy as unreadable only at the maximum backoff: brief failures are normal while its files are replaced.
             database
                 .is_unreadable
                 .store(pause == Some(pause_max), Ordering::SeqCst);
             if let Some(pause) = pause {
                 sleep(pause).await;
             } else if is_idle {
-                // The first view of a read also gives the sockets a state.
+                // Wake the sockets even without a round: a plain read may have given the table its first position.
                 database.advanced.notify_waiters();
                 database.work.notified().await;
             }

@@ -1,4 +1,4 @@
-//! What watched queries count. Their number and memory are reserved from the node's budget.
+//! The metrics of watched queries. Their number and memory are reserved from the node's budget.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -67,7 +67,7 @@ impl Metrics {
         metrics
     }
 
-    /// Fails unless the node has room for so many more live queries and bytes of this database.
+    /// Fails unless the node's budget allows this database `queries` more live queries and `bytes` more memory.
     pub(super) fn check_room(
         &self,
         database: LocalId,
@@ -89,17 +89,17 @@ impl Metrics {
     }
 }
 
-/// The number and the memory of some queries.
+/// The pools for the number and the memory of one kind of query, live or cached.
 pub(super) struct Usage {
     queries: Pool,
     pub(super) bytes: Pool,
 }
 
-/// What one query has reserved.
+/// One query's reservations in the count pool and the memory pool.
 pub(super) type Counted = [Reservation; 2];
 
 impl Usage {
-    /// Counts so many queries and bytes until the result is dropped.
+    /// Reserves `queries` and `bytes`, even beyond the limits, until the result is dropped.
     pub(super) fn add(&self, database: LocalId, queries: usize, bytes: usize) -> Counted {
         let holder = Holder::of(database);
         [

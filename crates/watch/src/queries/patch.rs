@@ -6,16 +6,16 @@ use serde_json::value::RawValue;
 use tidemark_protocol::live::{Body, ETag, Splice};
 
 pub(crate) struct Patch {
-    /// The answer that it applies to.
+    /// The ETag of the result that the patch applies to.
     pub(super) base: ETag,
     /// The array of splices.
     pub(super) json: String,
-    /// The number of rows that it inserts.
+    /// The number of rows that the patch inserts.
     pub(super) rows: u64,
 }
 
 impl Patch {
-    /// Returns `None` unless both have rows of the same columns, and a patch is shorter than the new body.
+    /// Diffs two results. Returns `None` unless they have the same columns, and the patch is shorter than the new body.
     pub(super) fn between(old: &Body, new: &Body) -> Option<Self> {
         let ((old_columns, old_rows), (columns, rows)) = (parse(old)?, parse(new)?);
         if old_columns != columns {
@@ -55,7 +55,7 @@ fn kept(old: &[&RawValue], new: &[&RawValue]) -> Vec<(usize, usize)> {
     for (index, row) in old.iter().enumerate().rev() {
         places.entry(row.get()).or_default().push(index);
     }
-    // The best last pair for each length, and the pair before that of each new row.
+    // `ends[n]` is the best last pair of a subsequence of length n + 1. `before` has each new row's predecessor pair.
     let mut ends: Vec<(usize, usize)> = Vec::new();
     let mut before = vec![None; new.len()];
     for (index, row) in new.iter().enumerate() {

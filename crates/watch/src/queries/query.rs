@@ -1,4 +1,4 @@
-//! A query as the key of the table, and its answer.
+//! The key and the value of the result cache: a query and its answer.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use tidemark_protocol::sql::tokens;
 use tidemark_protocol::{Failure, FailureKind, PageNo, Position, Statement, Value};
 use tokio::time::Instant;
 
-/// About the memory of an entry, besides its SQL, its body and its pages.
+/// The approximate memory of a cache entry, without its SQL, its body and its page list.
 const ENTRY_BYTES: usize = 768;
-/// About the memory of one page of an answer, with its place in the table's map.
+/// The approximate memory per page that a result depends on, including its entry in the table's page index.
 const PAGE_BYTES: usize = 32;
 
-/// All that selects an answer in one state.
+/// The cache key: everything besides the database's state that determines a result.
 pub(crate) struct Query {
     pub(super) statement: Statement,
     pub(super) precondition: Option<Arc<Precondition>>,
@@ -41,7 +41,7 @@ impl Query {
         Err(Failure::bad_request(text))
     }
 
-    /// Whether it may change the settings of its connection, which the queries of a round share.
+    /// Whether the query may change the settings of its connection, which the live queries of a round share.
     pub(super) fn may_be_pragma(&self) -> bool {
         let first = tokens(&self.statement.sql).find(|token| !token.ends_statement);
         first.is_some_and(|token| token.is_any(&["PRAGMA", "EXPLAIN"]))
@@ -80,20 +80,20 @@ impl Hash for Query {
     }
 }
 
-/// What one run gave: rows, or an error that the same state would give again.
+/// The result of one run of a query: rows, or a deterministic error.
 pub(crate) struct Answer {
     /// For an error this is `{"error":{…}}`.
     pub(super) body: Body,
     pub(super) error: Option<Box<Failure>>,
-    /// The state that it read.
+    /// The position at which the query ran.
     pub(super) position: Position,
-    /// The pages that it depends on, in order.
+    /// The sorted pages that the result depends on.
     pub(super) pages: Box<[PageNo]>,
     pub(super) is_volatile: bool,
-    /// It took too long for a round.
+    /// Whether the run took more CPU time than `live_run_max`.
     pub(super) is_slow: bool,
     pub(super) tally: Tally,
-    /// A time before its view was taken.
+    /// A time just before the query's view was opened.
     pub(super) begun: Instant,
 }
 
@@ -102,7 +102,7 @@ impl Answer {
         self.body.json.len() + self.pages.len() * PAGE_BYTES
     }
 
-    /// Returns the failure that ends its watches, if the query's precondition does not hold.
+    /// If the query's precondition does not hold, returns the failure that ends its watches.
     pub(super) fn unmet(&self) -> Option<&Failure> {
         self.error
             .as_deref()

@@ -1,8 +1,8 @@
-//! Reads by GET, and the runs outside of rounds.
+//! Serves reads by GET, and runs queries outside the rounds of live queries.
 //!
-//! A read first meets its contract as any other does. That gives the oldest state which it accepts. If the table has no answer for
-//! that state or a later one, the read joins the query's run, or starts one. If that run saw too old a state, the next one will do.
-//! A run belongs to no request, and stops when none waits for it.
+//! A read first waits for its contract to be met, which gives the oldest position that it accepts. If no result is cached for that
+//! position or a later one, the read joins the query's run in flight, or starts one. If that run saw too old a state, it retries. A
+//! run belongs to no request, and is cancelled when none waits for it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,16 +26,16 @@ use super::socket::Socket;
 use super::table::includes;
 use crate::copies::{Admitted, Contract};
 
-/// A long poll runs a query at this interval if rounds cannot.
+/// The interval at which a long poll reruns a query that cannot be a live query.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
-/// The runs that requests may join.
+/// The query runs in flight, which identical requests may join.
 pub(super) type Runs = Mutex<HashMap<Arc<Query>, watch::Sender<Option<Result<Found, RunError>>>>>;
 
 #[derive(Clone)]
 pub(super) struct Found {
     pub(super) answer: Arc<Answer>,
-    /// A state in which the answer is true.
+    /// A position at which the answer is valid.
     pub(super) position: Position,
     /// Whether SQL ran for this request.
     pub(super) has_run: bool,
@@ -50,7 +50,7 @@ struct Reader<'a> {
     at: Option<Position>,
     deadline: Deadline,
     needs_interval: bool,
-    /// The cost of its last own run, but the rows read by all. A long poll reads several times.
+    /// The statistics of the request's last run, except that `rows_read` sums all its runs. A long poll reads several times.
     tally: Tally,
 }
 
@@ -63,7 +63,7 @@ pub(super) async fn answer(
         let Some(Past::Bookmark(bookmark)) = moment.as_past() else {
             return Ok(ReadOutcome::Past);
         };
-        // The contract verifies the bookmark, and waits for it.
+        // Treat the request as a read by bookmark, which verifies the bookmark and waits for it.
         (request.read, request.freshness) = (ReadContract::Bookmark(bookmark), Freshness::Any);
         at = Some(bookmark.claimed());
     }
@@ -136,7 +136,7 @@ impl Reader<'_> {
         if let Some(failure) = &answer.error {
             return Err(Failure::clone(failure));
         }
-        // A long poll's equal answer says that nothing has changed, which a stale copy cannot know.
+        // An unchanged ETag would assure a long poll that nothing has changed, which a stale copy cannot guarantee.
         let is_equal = self.at.is_none() && request.unless == Some(answer.body.etag);
         if let Some(reason) = copy.stale.filter(|_| is_equal) {
             match request.on_miss {
@@ -167,7 +167,7 @@ impl Reader<'_> {
         }))
     }
 
-    /// Reads until the answer has another ETag, or the time is over. The last read meets the contract again.
+    /// Reads until the result's ETag differs from `etag`, or the poll times out. Each read checks the contract again.
     async fn long_poll(&mut self, etag: ETag) -> Result<ReadOutcome, Failure> {
         let patience = self.deadline.limit.mul_f64(0.9);
         let wait = Deadline::after(self.shared.config.long_poll.min(patience));
@@ -214,7 +214,7 @@ impl Reader<'_> {
                 Update::RowsRead(shares) => {
                     self.tally.rows_read += shares.iter().map(|(_, rows)| rows).sum::<u64>();
                 }
-                // The next read finds the reason, if it concerns reads at all.
+                // Fall back to reading: the next read reports the problem, if it affects reads at all.
                 Update::Refused { .. } | Update::Forward(_) | Update::Failed(_) => break,
             }
         }
@@ -223,7 +223,7 @@ impl Reader<'_> {
     }
 }
 
-/// Returns the table's answer for the state `oldest`, or else for a later one.
+/// Returns the cached result that is valid at `oldest`, or else at a later position.
 pub(super) fn kept(database: &WatchedDatabase, query: &Query, oldest: Position) -> Option<Found> {
     let kept = database.table.lock().get(query, Instant::now())?;
     let read = kept.answer.position;
@@ -235,9 +235,9 @@ pub(super) fn kept(database: &WatchedDatabase, query: &Query, oldest: Position) 
     })
 }
 
-/// Gets an answer for the state `oldest` or a later one from a run. The copy must have reached that state.
+/// Starts or joins a run of the query, for a result at `oldest` or later. The local copy must have reached `oldest`.
 ///
-/// Without `shares_volatile`, two callers never get the same random numbers.
+/// Without `shares_volatile`, non-deterministic results are not shared, so two callers never get the same random numbers.
 pub(super) async fn run(
     database: &Arc<WatchedDatabase>,
     query: &Arc<Query>,
@@ -263,7 +263,7 @@ pub(super) async fn run(
                     ..found
                 });
             }
-            // That run began too early, or was being stopped.
+            // The joined run read too old a state, or was being cancelled. Retry.
             _ => {}
         }
     };
@@ -273,13 +273,13 @@ pub(super) async fn run(
         .ok_or(RunError::Unreadable)
 }
 
-/// Returns where the outcome of the query's run will be, and whether this call has started it.
+/// Joins or starts a run of the query. Returns a receiver for the outcome, and whether this call started the run.
 fn join(
     database: &Arc<WatchedDatabase>,
     query: &Arc<Query>,
     run_max: Option<Duration>,
 ) -> (watch::Receiver<Option<Result<Found, RunError>>>, bool) {
-    /// However the task ends, no request joins it afterwards.
+    /// A guard that removes the run from `runs` however its task exits, so that no request joins it afterwards.
     struct Listed(Arc<WatchedDatabase>, Arc<Query>);
 
     impl Drop for Listed {

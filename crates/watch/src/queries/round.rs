@@ -1,7 +1,7 @@
 //! A round brings the live queries of a database to one new state.
 //!
-//! It runs the queries that are due on one view, in turns with the rounds of other databases. Subscribers see nothing of it until
-//! it ends. Writes that come meanwhile belong to the next round. So under load answers come later, and stay right.
+//! It reruns the invalidated queries on one view, time-sliced with the rounds of other databases. Subscribers see nothing of it until
+//! it ends. Writes that come meanwhile belong to the next round. So under load answers come later, and stay correct.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use super::query::Answer;
 use super::run::{RunError, Runner, timed};
 use super::table::{Due, EntryId, Shown};
 
-/// A query that ran out of time on a busy machine gets twice as much, until it has had this.
+/// A query that times out on a busy machine is retried with twice the timeout, up to this limit.
 const TIME_MAX: Duration = Duration::from_secs(10);
 
 struct Round {
     runner: Runner,
-    /// The entries that are left. The last `new` of all had no shown answer, and may wait for the next round.
+    /// The queries left to run. The last `new` of them have no published result yet, and may wait for the next round.
     due: VecDeque<EntryId>,
     new: usize,
     answers: Vec<(EntryId, Shown)>,
@@ -89,7 +89,7 @@ impl Round {
                 Err(RunError::Unreadable) => return None,
             }
             if Instant::now() >= ends && !self.due.is_empty() {
-                // Many new queries must not hold up the answers of the others.
+                // Only new queries are left. Defer them, so that they do not delay the results of the others.
                 if self.due.len() < self.new {
                     break;
                 }
@@ -107,7 +107,7 @@ impl Round {
         let shared = &self.runner.database.shared;
         let answer = match self.runner.kept(&due.query) {
             Some(answer) if !answer.is_slow => Some(answer),
-            // One slow run may only have filled the caches.
+            // Retry a slow run once, because the caches may have been cold.
             _ => match self.run(id, &due)? {
                 None => self.run(id, &due)?,
                 quick => quick,
@@ -118,7 +118,7 @@ impl Round {
             let reason = "depends on more than the database's rows, such as the time or chance (vector_top_k begins at a random row)";
             return Err(RunError::Failed(needs_interval(reason)));
         }
-        // The answer is counted already. Those that do not grow may stay on a full node.
+        // Check the memory limit only if the result is new or has grown. Its bytes are reserved already.
         if due
             .shown
             .as_ref()

@@ -16,11 +16,11 @@ use super::table::Ticket;
 use super::written::{ANY, SCHEMA};
 use crate::OpenCopy;
 
-/// A view is taken again only after a jump.
+/// The most attempts to open a view. A retry is needed only if the copy jumped to another state meanwhile.
 const VIEWS_MAX: usize = 4;
-/// Room for the `meta` that a body leaves out. Its length varies, so it must not count.
+/// Extra bytes allowed for `meta`, which the body omits. Its length varies, so it must not count towards the size limit.
 const META_BYTES_MAX: usize = 4096;
-/// The same statement fails with these codes again in the same state. Other failures may pass, and are never kept.
+/// Deterministic errors: the same statement fails again in the same state. Others may be transient, and are never cached.
 const LASTING_CODES: [&str; 7] = [
     "SQLITE_AUTH",
     "SQLITE_CONSTRAINT",
@@ -31,14 +31,14 @@ const LASTING_CODES: [&str; 7] = [
     "SQLITE_TOOBIG",
 ];
 
-/// A view that the table knows. Its methods block.
+/// Runs queries on one view, whose position is registered with the result table. Its methods block.
 pub(super) struct Runner {
-    /// It is dropped before the copy.
+    /// Declared first, so that it is dropped before `_copy`.
     view: View,
     _copy: OpenCopy,
     ticket: Ticket,
     pub(super) database: Arc<WatchedDatabase>,
-    /// The caller reads the time, because a SQL thread does not have the runtime's clock.
+    /// The start time. The caller passes it in, because a SQL thread does not have the runtime's clock.
     pub(super) begun: Instant,
 }
 
@@ -82,7 +82,7 @@ impl Runner {
         self.view.position()
     }
 
-    /// Returns the answer of another run, if it is true in this state.
+    /// Returns the query's cached result, if it is valid at this view's position.
     pub(super) fn kept(&self, query: &Query) -> Option<Arc<Answer>> {
         self.database.table.lock().reusable(query, self.position())
     }
@@ -174,7 +174,7 @@ impl Runner {
     }
 }
 
-/// Returns the processor time of `work` too. A busy machine does not lengthen it.
+/// Runs `work`, and also returns its CPU time, which does not depend on the machine's load.
 pub(super) fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let before = thread_time().unwrap_or_default();
     let output = work();
@@ -197,7 +197,7 @@ pub(super) fn too_late(limit: Duration) -> Failure {
 }
 
 impl RunError {
-    /// Describes the failure of a run that had `limit` of time.
+    /// Converts the error of a run whose timeout was `limit`.
     pub(super) fn new(error: ReadError, limit: Duration) -> Self {
         Self::Failed(match error {
             ReadError::NotReadOnly { .. } => {

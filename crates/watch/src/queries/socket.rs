@@ -1,16 +1,16 @@
 //! The live queries of one client.
 //!
-//! A socket keeps only the ETags that it has sent. When it is asked for a message, it compares them with the table under one lock.
-//! So all its answers are true at one bookmark, and a slow client skips states. It sends no state
+//! A socket keeps only the ETags that it has sent. When polled, it compares them with the published results under one lock. So all
+//! its results are valid at one bookmark, and a slow client skips states. It sends no `state` message
 //!
-//! * before the last one that it sent, or before a `reach` that came ahead of its first state;
-//! * of a new epoch, until it knows that the recovery kept the last one;
-//! * while the client has an answer from elsewhere that is neither confirmed nor replaced.
+//! * older than the last one that it sent, or than a `reach` request that came before its first one;
+//! * of a new epoch, until it has checked that the recovery kept the last state sent;
+//! * while the client has a result from elsewhere that is neither confirmed nor replaced.
 //!
-//! If that lasts until a heartbeat is due, it says that it is stale.
+//! If it is blocked until a heartbeat is due, it sends the message `stale`.
 //!
-//! While rounds lag, its states say so in their field `stale`. The message `stale` would send all clients, and so the same load,
-//! to the next node.
+//! While live queries lag, `state` messages report that in their field `stale`. The message `stale` would send all clients, and so
+//! the same load, to the next node.
 
 mod bookmarks;
 mod interval;
@@ -49,24 +49,24 @@ pub(super) struct Socket {
     bookmarks: Bookmarks,
     /// No state before this one may be sent.
     floor: Option<Position>,
-    /// It has sent a state of the present epoch.
+    /// Whether a `state` message of the current epoch was sent.
     has_sent: bool,
-    /// A `reach` is met, and no state has said so.
+    /// Whether a `reach` request is met, but not yet answered with a `state` message.
     owes_state: bool,
-    /// It has sent `stale`, and no state has ended that.
+    /// Whether a `stale` message was sent, and no `state` from a fresh copy since.
     said_stale: bool,
-    /// Its last state said that rounds lag.
+    /// Whether the last `state` message reported that the live queries lag.
     said_lagging: bool,
-    /// The last update was [`Update::RowsRead`]. The gateway may pause after each, so a message goes before the next.
+    /// Whether the last update was [`Update::RowsRead`]. The gateway may pause after each, so messages then take priority.
     has_charged: bool,
-    /// Whether a newer state could lead to a message, even if no answer changes.
+    /// Whether sending is blocked, so that a newer position could lead to a message even if no result changes.
     is_held: bool,
     heartbeat: Instant,
 }
 
 struct Watched {
     source: Source,
-    /// The answer that the client has.
+    /// The ETag of the result that the client has.
     etag: Option<ETag>,
     is_answered: bool,
     takes_patch: bool,
@@ -82,11 +82,11 @@ enum Source {
 /// The id of a watch that must end, and the reason.
 type Refusal = (u64, Failure);
 
-/// An answer that the client lacks.
+/// A result that must be sent to the client.
 struct News {
     id: u64,
     shown: Shown,
-    /// The state of an answer with an interval.
+    /// The result's own position, for a watch with a polling interval.
     position: Option<Position>,
 }
 
@@ -231,7 +231,7 @@ impl Socket {
         })
     }
 
-    /// Takes the rows that were read for its watches, if there are any.
+    /// Returns and resets the count of rows read for each watch, or `None` if all are zero.
     fn charge(&mut self) -> Option<Update> {
         let shares = self
             .watches
@@ -283,19 +283,19 @@ impl Socket {
             .then(|| Update::Stale(reason.unwrap_or(BEHIND).to_owned()))
     }
 
-    /// Returns the shown state and what is new in it, unless no state may be sent now. Fails if a watch must end.
+    /// Returns the published position and the results to send, or `None` if sending is blocked. Fails if a watch must end.
     fn compare(&mut self) -> Result<Option<(Position, Vec<News>)>, Refusal> {
         let table = self.database.table.lock();
         let Some(at) = table.shown_at() else {
             return Ok(None);
         };
-        // A recovery may have lost what the client has seen. So it is checked like one that resumes.
+        // A new epoch: the recovery may have lost the client's last state, so check it as if the client were resuming.
         if let Some(seen) = self.floor.take_if(|floor| floor.epoch < at.epoch) {
             self.bookmarks.add(None, self.database.bookmark(seen));
             self.has_sent = false;
         }
         self.owes_state |= self.bookmarks.pass(at, &mut self.floor);
-        // A client that resumes must not go back, not even by a heartbeat.
+        // Never send a resuming client an older state than it has seen, not even as a heartbeat.
         if self.floor.is_some_and(|floor| !includes(at, floor))
             || (!self.has_sent && !self.bookmarks.is_empty())
         {
@@ -312,7 +312,7 @@ impl Socket {
                         return Err((id, failure.clone()));
                     }
                     let Some(shown) = table.shown(watcher).filter(|_| !waits) else {
-                        // The reply to a `reach` also waits, so that it stands for all watches.
+                        // This watch has no result yet. That also delays the reply to a `reach`, which must cover all watches.
                         is_held |= watched.etag.is_some() || self.owes_state;
                         continue;
                     };
@@ -351,7 +351,7 @@ impl Socket {
         Ok((!is_held).then_some((at, news)))
     }
 
-    /// Writes a state, and notes it as sent.
+    /// Builds a `state` message, and records it as sent.
     fn state(&mut self, position: Position, news: Vec<News>, stale: Option<&str>) -> State {
         (self.floor, self.has_sent, self.owes_state) = (Some(position), true, false);
         let bookmark = self.database.bookmark(position);

@@ -1,4 +1,4 @@
-//! The answers of one database, and the states in which they are true. Nothing here waits or runs SQL.
+//! The result cache of one database: each query's answer, and the positions at which it is valid. Nothing here waits or runs SQL.
 //!
 //! ```text
 //! shown_at <= visible <= head            (between two jumps)
@@ -6,11 +6,11 @@
 //!
 //! An entry has two answers, which are usually the same:
 //!
-//! * The *latest* comes from any run. It is true from the state that it read until a write hits one of its pages.
-//! * The *shown* one is what subscribers get. All shown answers are true at `shown_at`.
+//! * The *latest* comes from any run. It is valid from the state that it read until a write changes one of its pages.
+//! * The *shown* one is published to subscribers. All shown answers are valid at `shown_at`.
 //!
-//! An entry with subscribers is *due* unless its shown answer is known to be true up to the head. While none is due, `shown_at`
-//! follows the writes without any run. A jump hits every entry.
+//! An entry with subscribers is *due* for a rerun unless its shown answer is known to be valid up to the head. While none is due,
+//! `shown_at` follows the writes without any run. A *jump*, a change of state without transactions, invalidates every entry.
 
 mod live;
 mod timeline;
@@ -30,7 +30,7 @@ use super::metrics::{Counted, Metrics};
 use super::query::{Answer, Query};
 use super::written::SCHEMA;
 
-/// The time of an entry's last use is this exact, so that most reads leave the order of eviction alone.
+/// The granularity of an entry's last-use time, so that most reads need not update the LRU order.
 const USE_PRECISION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,15 +43,15 @@ pub(super) struct Table {
     timeline: Timeline,
     ids: HashMap<Arc<Query>, EntryId>,
     entries: BTreeMap<EntryId, Entry>,
-    /// Numbers both entries and watchers.
+    /// The last id given to an entry or a watcher.
     last_id: u64,
-    /// The pages of the latest answers. A write takes its pages out, so it does not pay for an answer that it has ended before.
+    /// Maps each page to the entries that depend on it. A write removes its pages, so later writes do not repeat the work.
     by_page: BTreeSet<(PageNo, EntryId)>,
     /// The entries without subscribers, by their last use.
     cached: BTreeSet<(Instant, EntryId)>,
     due: BTreeSet<EntryId>,
     shown_at: Option<Position>,
-    /// `shown_at` must not pass the view of a round that runs.
+    /// Whether a round of reruns is in progress. `shown_at` must not advance past that round's view.
     is_in_round: bool,
     /// The newest state in which a run has found a precondition unmet.
     unmet_at: Option<Position>,
@@ -60,14 +60,14 @@ pub(super) struct Table {
 struct Entry {
     query: Arc<Query>,
     latest: Option<Arc<Answer>>,
-    /// The last state in which `latest` is known to be true. `None` means the head.
+    /// The last position at which `latest` is known to be valid. `None` if it is still valid.
     until: Option<Position>,
     shown: Option<Shown>,
     watchers: BTreeMap<u64, Arc<Watcher>>,
     wants_patch: bool,
-    /// The rows that rounds have read, until they are divided among the watchers.
+    /// The rows read by reruns that are not yet charged to the watchers.
     rows_read: u64,
-    /// Their processor time for end users, until it is divided likewise.
+    /// The CPU time of reruns for end users that is not yet charged to the watchers.
     worked: Duration,
     used: Instant,
     counted: Option<Counted>,
@@ -81,13 +81,13 @@ impl Entry {
         })
     }
 
-    /// Returns the latest answer, if no write has hit it.
+    /// Returns the latest answer, if no write has invalidated it.
     fn current(&self) -> Option<&Arc<Answer>> {
         self.latest.as_ref().filter(|_| self.until.is_none())
     }
 }
 
-/// An answer that is true from the state that it read up to `until`, unless it is volatile.
+/// A cached answer. Unless it is volatile, it is valid from the position that it read up to `until`.
 pub(super) struct Kept {
     pub(super) answer: Arc<Answer>,
     pub(super) until: Position,
@@ -96,7 +96,7 @@ pub(super) struct Kept {
 impl Kept {
     pub(super) fn is_true_at(&self, state: Position) -> bool {
         let from = self.answer.position;
-        // A state of an earlier epoch may have been lost.
+        // Require the same epoch, because a recovery may have lost a state of an earlier one.
         let is_later = state.epoch == self.until.epoch && includes(state, from);
         !self.answer.is_volatile && (state == from || (is_later && includes(self.until, state)))
     }
@@ -123,8 +123,8 @@ impl Table {
 
     /// Returns the oldest state that a read may show while the node reports `present`.
     ///
-    /// Runs see a transaction a moment before the node reports it. If it has ended a precondition, the gateway looks up what has
-    /// changed, and an older answer would lead it to the same precondition again.
+    /// Runs see a transaction a moment before the node reports it. If that transaction has broken a precondition, the gateway looks
+    /// up what has changed, and an older answer would lead it to the same precondition again.
     pub(super) fn oldest_to_read(&self, present: Position) -> Position {
         let is_later = |at: &Position| at.epoch == present.epoch && includes(*at, present);
         self.unmet_at.filter(is_later).unwrap_or(present)
@@ -138,7 +138,7 @@ impl Table {
         self.timeline.head.is_some_and(|head| includes(head, state))
     }
 
-    /// Ends the answers that depend on the pages of a batch.
+    /// Invalidates the answers that depend on the pages of a batch.
     pub(super) fn applying(&mut self, (base, next): (Position, Position), pages: &[PageNo]) {
         if self.timeline.head != Some(base) {
             self.jump(Some(base));
@@ -180,7 +180,7 @@ impl Table {
         self.timeline.ticket()
     }
 
-    /// Places a view on the timeline. Returns `None` if it may be from before a jump, so that the caller must take another.
+    /// Registers a view's position. Returns `None` if the copy may have jumped since, so the caller must open another view.
     pub(super) fn viewed(&mut self, ticket: Ticket, view: Position) -> Option<Ticket> {
         if self.timeline.leads_to(&ticket, view) {
             if self.timeline.head == Some(view) {
@@ -191,13 +191,13 @@ impl Table {
         if self.timeline.has_moved(&ticket) {
             return None;
         }
-        // This is the first view, or the listener has yet to hear of the jump.
+        // This is the first view, or the copy has jumped and the listener has not been notified yet.
         self.jump(Some(view));
         self.advance();
         Some(self.ticket())
     }
 
-    /// Returns the latest answer, and notes that it is in use.
+    /// Returns the query's latest answer, and updates its last-use time.
     pub(super) fn get(&mut self, query: &Query, now: Instant) -> Option<Kept> {
         let id = *self.ids.get(query)?;
         let entry = self.entries.get_mut(&id)?;
@@ -208,16 +208,16 @@ impl Table {
         entry.kept(self.timeline.head)
     }
 
-    /// Returns an answer that can stand for a run on this view.
+    /// Returns a cached answer that makes running the query at `view` unnecessary.
     pub(super) fn reusable(&self, query: &Query, view: Position) -> Option<Arc<Answer>> {
         let entry = self.entries.get(self.ids.get(query)?)?;
         let kept = entry.kept(self.timeline.head)?;
-        // A jump may come back to the state of an answer that it ended. Only a run makes that follow the writes again.
+        // The copy may jump back to an invalidated answer's position. Rerun the query, so that writes invalidate it again.
         let must_run = entry.until.is_some() && self.timeline.head == Some(view);
         (kept.is_true_at(view) && !must_run).then_some(kept.answer)
     }
 
-    /// Keeps the answer of a run, unless the entry has a better one.
+    /// Caches the answer of a run, unless the entry has a better one.
     pub(super) fn store(&mut self, ticket: &Ticket, query: &Arc<Query>, answer: &Arc<Answer>) {
         if answer.unmet().is_some() {
             self.unmet_at = Some(self.oldest_to_read(answer.position));
@@ -273,7 +273,7 @@ impl Table {
         })
     }
 
-    /// Counts the memory of an entry that has changed. If it has no subscriber, that may evict it or others.
+    /// Updates the memory reservation of a changed entry. If it has no subscriber, that may evict it or others.
     fn count(&mut self, id: EntryId) {
         let entry = self
             .entries
@@ -292,7 +292,7 @@ impl Table {
         }
     }
 
-    /// Drops the answers that are not in use. If the node is nearly full, it also makes room for other databases.
+    /// Evicts idle answers. If the node's cache is nearly full, it evicts more, to free memory for other databases.
     pub(super) fn tidy(&mut self, now: Instant) {
         let idle_max = self.config.cached_idle_max;
         while self

@@ -35,9 +35,9 @@ use crate::testing::{TestNode, control, statement};
 /// A deliberate bug, which the random test must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Sabotage {
-    /// Written interior pages hit nothing.
+    /// Writes to interior pages invalidate no query.
     LeavesAlone,
-    /// A write between a view and the entry of its answer is overlooked.
+    /// A write between taking a view and caching its answer is missed.
     Race,
 }
 
@@ -49,18 +49,18 @@ impl Sabotage {
 
 thread_local! {
     static SABOTAGE: Cell<Option<Sabotage>> = const { Cell::new(None) };
-    /// So many of the next runs count as slow.
+    /// Number of upcoming runs that count as slow.
     static COLD_RUNS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Returns the processor time to add to a run.
+/// Returns the CPU time to add to a run.
 pub(super) fn cold_time() -> Duration {
     Duration::from_secs(60) * COLD_RUNS.replace(COLD_RUNS.get().saturating_sub(1))
 }
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Runs jobs on the test's thread: at once, or when the test says.
+/// Runs jobs on the test's thread: at once, or when the test releases them.
 #[derive(Default)]
 struct ByHand {
     held: Mutex<Option<Vec<Job>>>,
@@ -132,7 +132,7 @@ impl Fixture {
              WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT 200)
              INSERT INTO t SELECT i, 0, zeroblob(380) FROM s",
         );
-        // No test depends on the speed of the machine.
+        // Generous time limits, so that no test depends on the machine's speed.
         let long = Duration::from_secs(5);
         let mut config = QueriesConfig {
             live_run_max: long,
@@ -222,7 +222,7 @@ fn watch(id: u64, sql: &str) -> Watch {
     }
 }
 
-/// Runs a query as any read does.
+/// Runs a query as an ordinary read, bypassing the cache.
 fn afresh(node: &TestNode, sql: &str) -> Body {
     let served_by = ServedBy {
         region: "here".to_owned(),

@@ -1,4 +1,4 @@
-//! Finds the pages whose readers a batch may concern.
+//! Finds the pages whose cached query results a batch of transactions invalidates.
 //!
 //! * Page 1 stands for the schema, and every answer depends on it. A change of its counters alone does not count.
 //! * An interior page of a rowid table stands for those of its old children that changed their number or their bounding keys.
@@ -14,23 +14,23 @@ use std::ops::Range;
 use tidemark_engine::Batch;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-/// Every batch has this page, which no file has.
+/// A pseudo-page that every batch counts as written, for answers that any write invalidates.
 pub(super) const ANY: PageNo = PageNo(0);
 /// Every answer depends on this page.
 pub(super) const SCHEMA: PageNo = PageNo(1);
 
 const SCHEMA_VERSION: Range<usize> = 40..44;
-/// The rest of page 1 is the root of `sqlite_schema`.
+/// The size of SQLite's file header. The rest of page 1 is the root of `sqlite_schema`.
 const FILE_HEADER_BYTES: usize = 100;
 /// The first byte of an interior page of a rowid table.
 const TABLE_INTERIOR: u8 = 5;
-/// In a file of so many pages, an overflow page can begin with that byte too.
+/// From this page count on, an overflow page can also begin with the byte `TABLE_INTERIOR`.
 const AMBIGUOUS_PAGES: u32 = (TABLE_INTERIOR as u32) << 24;
 
 type Page = [u8; PAGE_SIZE];
 
 pub(super) fn pages(batch: &Batch) -> Vec<PageNo> {
-    // The owner waits for this, so nothing is read from disk.
+    // Invalidate everything rather than read old pages from disk, because this call blocks the owner connection.
     if batch.pins_snapshot() {
         return vec![SCHEMA];
     }

@@ -7,7 +7,7 @@
 //! | 8 | length of the table |
 //! | length | the table or its later part, in the format of its file, with its own CRC |
 //!
-//! A body that ends anywhere else was broken off.
+//! A body that ends anywhere else is truncated.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidemark_consensus::TABLE_BYTES_MAX;
@@ -18,7 +18,7 @@ use tidemark_replication::stream::{
 
 use super::error::InstallError;
 
-/// Longest message of an image: pages with their numbers, and the database.
+/// The size of an image's longest message: the database id, and pages with their numbers.
 const MESSAGE_BYTES_MAX: usize = ENVELOPE_BYTES + 64 + PAGES_PER_MESSAGE_MAX * (4 + 4096);
 const LENGTH_BYTES: usize = 8;
 
@@ -31,7 +31,7 @@ pub(super) enum Piece {
     Requests(Bytes),
 }
 
-/// Cuts a body into pieces as it comes in.
+/// Incrementally parses the body of an image response into pieces.
 #[derive(Debug)]
 pub(super) struct Pieces {
     database: LocalId,
@@ -41,7 +41,7 @@ pub(super) struct Pieces {
     complete: bool,
 }
 
-/// The bytes that precede the table.
+/// Encodes the length prefix of the request table.
 pub(super) fn table_length(table: &Bytes) -> Bytes {
     let mut to = BytesMut::with_capacity(LENGTH_BYTES);
     to.put_u64_le(table.len() as u64);
@@ -62,7 +62,7 @@ impl Pieces {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next whole piece, if it is there.
+    /// Returns the next piece, or `None` if it is not fully buffered yet.
     pub(super) fn next(&mut self) -> Result<Option<Piece>, InstallError> {
         let database = self.database;
         if self.table.is_none() {

@@ -13,14 +13,14 @@ use super::body::{Piece, Pieces};
 use super::error::InstallError;
 use super::serve::{DELETED, HASHES_MAX, IMAGE_PATH, REQUESTS_AFTER, RESUMES};
 
-/// The longest silence of the peer. It sends heartbeats while it has no pages to send.
+/// Read timeout. The peer sends heartbeats while it has no pages to send.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// The client does not show how much of a request has left. So the hashes get the time that they take at 1 Mbit/s.
+/// The slowest assumed upload, 1 Mbit/s. It sets the timeout for sending hashes, as the HTTP client reports no progress.
 const BYTES_PER_MS_MIN: u64 = 125;
-/// Bytes of a refusal's text that are kept.
+/// The most bytes kept from the body of an error response.
 const REASON_BYTES_MAX: usize = 1024;
 
-/// An image on its way here.
+/// A database image that is being downloaded from a peer.
 pub(super) struct Download {
     database: LocalId,
     response: Answer,
@@ -28,8 +28,8 @@ pub(super) struct Download {
 }
 
 impl Download {
-    /// Asks for the pages that differ from `hashes`, and for the requests after a position. Returns `None` if the peer
-    /// knows that the database was deleted.
+    /// Requests the pages that differ from `hashes`, and the request table's entries after `requests_after`. Returns `None` if the
+    /// peer reports that the database was deleted.
     pub(super) async fn begin(
         client: &PeerClient,
         source_url: &str,

@@ -9,7 +9,7 @@ use tidemark_replication::stream::StreamError;
 
 use crate::databases::error::DatabasesError;
 
-/// After each of these, another try continues from the old files and the pages that have arrived.
+/// A failed install of a peer's copy. A retry resumes from the old files and the pages already received.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InstallError {
     #[error("fetch database {database}: the peer does not say where it is reached")]
@@ -76,7 +76,7 @@ pub(crate) enum InstallError {
 }
 
 impl InstallError {
-    /// Whether the link failed, and not one of the two nodes.
+    /// Whether the network failed, rather than one of the two nodes.
     pub(super) fn is_of_link(&self) -> bool {
         matches!(
             self,

@@ -1,6 +1,6 @@
-//! The receiving side. It fetches one database from a peer, in one round or several, and puts the result in place.
+//! The receiving side of a snapshot install. It fetches one database from a peer, in one round or several, and puts the result in place.
 //!
-//! A sound copy offers the hashes that it has in memory, so none of its pages is read. If few differ, its writer applies
+//! An intact local copy sends the page hashes that it has in memory, so none of its pages is read. If few differ, its writer applies
 //! them as one transaction. Otherwise a new file replaces the copy.
 //!
 //! Any other copy always gets a new file. Its readable pages are copied there first, because the log may change them
@@ -30,11 +30,11 @@ pub(super) struct Fetch<'a> {
     installer: &'a Installer,
     database: LocalId,
     source_url: &'a str,
-    /// The copy here, if it is sound. Its table takes the peer's requests.
+    /// The local copy, if it is intact. The peer's request table is merged into its own.
     sound: Option<Arc<DatabaseHandle>>,
-    /// Takes the peer's requests if the copy is not sound.
+    /// Receives the peer's request table if there is no intact local copy.
     requests: RequestTable,
-    /// This is `None` while a job has them. That job may outlive the fetch.
+    /// The files being written. `None` while a job on a SQL thread owns them, which may outlive the fetch.
     files: Option<(ImageReceiver, CopyReservation)>,
     /// Pages that the peer has sent.
     fetched: u64,
@@ -43,7 +43,7 @@ pub(super) struct Fetch<'a> {
 }
 
 impl<'a> Fetch<'a> {
-    /// Continues from what earlier tries have left. Nothing else may write to a `sound` copy meanwhile.
+    /// Starts a fetch, resuming from the pages of earlier tries. Nothing else may write to the `sound` copy meanwhile.
     pub(super) async fn begin(
         installer: &'a Installer,
         database: LocalId,
@@ -189,11 +189,11 @@ impl<'a> Fetch<'a> {
         Ok(())
     }
 
-    /// Durably brings the copy here to the `position` of the last round, unless it is further.
+    /// Durably advances the local copy to `position`, the result of the last round, unless it is already further.
     pub(super) async fn finish(mut self, position: Position) -> Result<(), InstallError> {
         let (database, databases) = (self.database, &self.installer.databases);
         if let Some(copy) = self.sound.take_if(|copy| has_reached(copy, position)) {
-            // Only requests were missing.
+            // The pages were up to date. Only entries of the request table were missing.
             self.discard().await?;
             return persist(&copy, position).await;
         }
@@ -218,7 +218,7 @@ impl<'a> Fetch<'a> {
     async fn apply(self, delta: Transaction) -> Result<(), InstallError> {
         let copy = self.sound.expect("only a sound copy gets a delta");
         let header = *delta.header();
-        // The requests must be durable before the content that they belong to.
+        // The request table must be durable before the transactions that it describes.
         fail::fail_point!("primary::before_adopt");
         persist(&copy, header.base).await?;
         fail::fail_point!("primary::before_install");
@@ -237,7 +237,7 @@ impl<'a> Fetch<'a> {
         reservation: CopyReservation,
     ) -> Result<(), InstallError> {
         let (database, databases) = (self.database, &self.installer.databases);
-        // This drops the handle, for which the replacement would wait.
+        // This match drops the database handle, which would otherwise block the replacement.
         let table = match self.sound {
             Some(copy) => copy.requests().await,
             None => Some(self.requests.snapshot()),

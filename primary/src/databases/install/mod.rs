@@ -5,17 +5,16 @@
 //!
 //! 1. It removes the databases that the old manifest has and the new one lacks. It also removes those that the peer
 //!    reports as deleted. That the peer lacks a database is no proof of a deletion.
-//! 2. It makes a database durable that has already reached its position, and has the requests up to there.
-//! 3. It fetches every other one ([`fetch`], and [`serve`] on the peer). It sends the hash of each page, and the peer
-//!    sends the pages that differ and the requests that are missing.
+//! 2. It only syncs a database whose pages and request table have already reached that position.
+//! 3. It fetches every other one ([`fetch`], and [`serve`] on the peer). It sends the hash of each page, and the peer sends the pages that differ and the missing entries of the
+//!    request table.
 //! 4. A few pages are applied in place. Many make a new file, which [`Databases::replace`] puts in place of the old ones.
 //! 5. The catalogue comes last, so that no request is sent to a database that is not there yet.
 //!
 //! The peer sends its applied state, which may be later than the manifest. The state machine still starts from the
 //! manifest, and each writer skips what its files have, as after a restart.
 //!
-//! The leader purges its log meanwhile, so another manifest may follow. That round costs what changed since this one, and
-//! the rounds shrink until the log reaches.
+//! The leader purges its log meanwhile, so another manifest may follow. That round costs what changed since this one, and the rounds shrink until the voter can catch up from the log.
 //!
 //! # Interruptions
 //!
@@ -38,8 +37,8 @@
 //!
 //! # Bounds
 //!
-//! A receiver fetches [`FETCHES_MAX`] databases at once, and a sender sends four. Each has a few messages in
-//! memory. A side that hears nothing for a while gives up, and the leader tries again.
+//! A receiver fetches [`FETCHES_MAX`] databases at once, and a sender sends four. Each has a few messages in memory. Either side times out if it receives nothing, and the leader
+//! tries again.
 
 mod body;
 mod download;
@@ -76,7 +75,7 @@ pub(crate) use self::serve::ImageServer;
 
 /// Databases that are fetched at once.
 const FETCHES_MAX: usize = 2;
-/// After a round of a repair that was this short, the log can wait for the next one.
+/// Once a repair's download round is this short, applying the log may be paused for the final round.
 const ROUND_SHORT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -118,7 +117,7 @@ impl Installer {
             unless_deleted(self.install_database(database, at, is_logged, source).await)
         };
         let has_failed = AtomicBool::new(false);
-        // Fetches that have begun run to their end, because none may still run when the log continues.
+        // After a failure, start no new fetch but await the running ones: none may still run when applying the log resumes.
         stream::iter(ordinary)
             .map(async |(database, at)| {
                 if has_failed.load(Ordering::Relaxed) {
@@ -140,8 +139,8 @@ impl Installer {
 
     /// Replaces a damaged copy by a peer's, while the log is applied.
     ///
-    /// The new copy must have every transaction that the old one was given. Each round fetches what changed during the one
-    /// before. Once they are short, or shrink no more, the log pauses for the last one. If that takes much longer than
+    /// The new copy must have every transaction that the old one was given. Each round fetches what changed during the one before.
+    /// Once the rounds are short, or stop shrinking, applying the log pauses for a final round. If that takes much longer than
     /// expected, the log continues, and so do the rounds.
     pub(crate) async fn repair(
         &self,
@@ -165,7 +164,7 @@ impl Installer {
     ) -> Result<(), InstallError> {
         let mut fetch = Fetch::begin(self, database, source, None).await?;
         let mut took_before = Duration::MAX;
-        // The log may yet bring the copy to a known position.
+        // Check each round: applying the log may still bring the copy to a known position, and make the repair unnecessary.
         while self.sound_copy(database).await.is_none() {
             let begun = Instant::now();
             let mut position = fetch.round().await?;
@@ -196,7 +195,7 @@ impl Installer {
         fetch.discard().await
     }
 
-    /// Where the peer at this address is reached from here.
+    /// Returns the URL by which this node reaches the peer that advertises `source`.
     fn route(&self, source: &str) -> String {
         let members = self
             .databases
@@ -220,7 +219,7 @@ impl Installer {
         }
     }
 
-    /// Brings one database to `at`, or further. `is_logged` says that the log or an earlier manifest led there.
+    /// Brings one database to `at`, or further. `is_logged` means that the log or an earlier manifest already reached `at`.
     async fn install_database(
         &self,
         database: LocalId,
@@ -234,7 +233,7 @@ impl Installer {
         }
         let sound = self.sound_copy(database).await;
         if let Some(copy) = sound.as_ref().filter(|copy| has_reached(copy, at)) {
-            // After a crash, the files may have transactions whose requests only the log had.
+            // After a crash, the files may contain transactions that are missing from the request table.
             let newest = copy.with_requests(|table| table.newest()).await.flatten();
             if is_logged || newest.is_some_and(|newest| newest.reached(&at)) {
                 return persist(copy, at).await;
@@ -246,14 +245,14 @@ impl Installer {
         fetch.finish(position).await
     }
 
-    /// Returns the copy here once it has applied what it was given, unless it is damaged or at no known position.
+    /// Returns the local copy once it has applied its queued transactions, unless it is damaged or at no known position.
     async fn sound_copy(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         let copy = self.databases.wake(database).await?;
         (copy.drained().await && copy.damage().is_none()).then_some(copy)
     }
 }
 
-/// A database that was deleted meanwhile needs no copy.
+/// Treats the fetch of a database that was deleted meanwhile as a success.
 fn unless_deleted(fetched: Result<(), InstallError>) -> Result<(), InstallError> {
     match fetched {
         Err(InstallError::Databases(DatabasesError::Gone { .. })) => Ok(()),
@@ -261,7 +260,7 @@ fn unless_deleted(fetched: Result<(), InstallError>) -> Result<(), InstallError>
     }
 }
 
-/// Makes a copy and its requests durable, at least up to `at`.
+/// Makes a copy and its request table durable, at least up to `at`.
 async fn persist(copy: &DatabaseHandle, at: Position) -> Result<(), InstallError> {
     let (database, durable) = (
         copy.id(),
@@ -289,7 +288,7 @@ fn check_covers(database: LocalId, position: Position, at: Position) -> Result<(
     covers(position, at).then_some(()).ok_or(behind)
 }
 
-/// Whether a copy at `position` includes `at`. The same age with other content is damage.
+/// Whether a copy at `position` includes `at`. False if only the checksums differ, which means corruption.
 fn covers(position: Position, at: Position) -> bool {
     position == at || position.age(&at).is_gt()
 }

@@ -1,11 +1,11 @@
-//! The sending side: `POST /tidemark/v1/cell/databases/{uuid}/image`.
+//! The sending side of a snapshot install: `POST /tidemark/v1/cell/databases/{uuid}/image`.
 //!
 //! The request's body has the receiver's page hashes, eight bytes each. [`super::body`] describes the answer. Any voter
 //! answers from its applied state, which is committed regardless of who leads. So the request does not name the voter
 //! that it is meant for. The receiver's membership may be outdated anyway.
 //!
-//! The sender holds no snapshot and no thread while it waits. It gives up if the receiver stands still for [`STALL_MAX`], or
-//! if the database is deleted or replaced here.
+//! The sender holds no snapshot and no thread while it waits. It gives up if the receiver stalls for [`STALL_MAX`], or if the
+//! database is deleted or replaced here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,19 +33,19 @@ use crate::pipeline::DatabaseHandle;
 
 /// Where a voter fetches the image of a database.
 pub(super) const IMAGE_PATH: &str = "/tidemark/v1/cell/databases/{uuid}/image";
-/// Header of a 410 that names the deleted database. Without it no answer says that one was deleted.
+/// The header of a 410 response that names the deleted database. Without it, a 410 does not count as a deletion.
 pub(super) const DELETED: &str = "tidemark-deleted";
-/// Header of a receiver that takes pages before the image's beginning.
+/// The request header by which a receiver declares that it accepts pages before `ImageBegin`.
 pub(super) const RESUMES: &str = "tidemark-resumes";
-/// Header with the position of the receiver's newest request, as JSON.
+/// The request header with the position of the newest entry in the receiver's request table, as JSON.
 pub(super) const REQUESTS_AFTER: &str = "tidemark-requests-after";
-/// Page hashes of one request. Pages beyond them are sent as if they differed.
+/// The most page hashes in one request. Pages beyond them are sent as if they differed.
 pub(super) const HASHES_MAX: usize = 8 << 20;
-/// How long a receiver waits for other images to end.
+/// How long a request for an image waits for a permit while other images are being sent.
 const PERMIT_WAIT: Duration = Duration::from_secs(10);
 /// How long a receiver may send or take no data.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// Pieces in which a table of requests leaves.
+/// The size of the chunks in which a request table is sent.
 const TABLE_PIECE_BYTES: usize = 256 << 10;
 
 /// Sends images to other voters.
@@ -104,7 +104,7 @@ async fn image(
         return if server.databases.is_gone(database) {
             deleted(database)
         } else {
-            // Not here yet, being replaced, or closed by a replacement that failed.
+            // The database has not arrived yet, is being replaced, or was closed by a failed replacement.
             busy("the database is not open here")
         };
     };
@@ -147,7 +147,7 @@ async fn read_hashes(body: Body) -> Result<Vec<u64>, (StatusCode, &'static str)>
     }
 }
 
-/// The receiver removes its copy too. The header tells this from the 410 of an unrelated server.
+/// Builds the 410 that makes the receiver delete its copy. The header distinguishes it from an unrelated server's 410.
 fn deleted(database: LocalId) -> Response {
     let named = [(DELETED, database.to_string())];
     (StatusCode::GONE, named, "the database was deleted").into_response()
@@ -157,7 +157,7 @@ fn busy(why: &'static str) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, [(RETRY_AFTER, "1")], why).into_response()
 }
 
-/// Why an image was broken off. The receiver only sees that the body ends early.
+/// Why sending an image was aborted. The receiver only sees that the body ends early.
 #[derive(Debug, thiserror::Error)]
 enum SendError {
     #[error("the receiver took nothing for {STALL_MAX:?}, or is gone")]
@@ -182,7 +182,7 @@ async fn send(
     hashes: Vec<u64>,
     to: &mpsc::Sender<Chunk>,
 ) -> Result<(), SendError> {
-    // The receiver may have applied more than the writer here.
+    // Wait for the local writer to catch up: the receiver may have applied more of the log.
     handle.caught_up().await.map_err(|_| SendError::Closed)?;
     let copy = || async {
         let copy = (!handle.is_closing()).then(|| Arc::clone(handle.database()));
@@ -200,7 +200,7 @@ async fn send(
     let sender = ImageSender::new(term, hashes, headers.contains_key(RESUMES));
     let threads = &*databases.context.environment.threads;
     sender.send(threads, copy, sink).await?;
-    // The table is read after the image, so it has every request of the image.
+    // Read the request table after the image, so that it covers every transaction in the image.
     let table = handle.requests().await;
     let table = table.ok_or(SendError::Closed)?;
     drop(handle);

@@ -70,7 +70,7 @@ impl Receiver {
         rebuild.prepare().unwrap()
     }
 
-    /// Has the copy of an earlier try.
+    /// Installs a copy at `seq`, as an earlier attempt would have left it.
     async fn hold(&self, database: LocalId, seq: u64) -> Position {
         let copy = self.copy(database, seq).await;
         let position = copy.position();
@@ -103,7 +103,7 @@ fn manifest(index: u64, positions: &[(LocalId, Position)]) -> Manifest {
     }
 }
 
-/// A server that gives everybody this answer.
+/// Starts a mock peer that always responds with `status`, and with `named` in a header.
 async fn peer(status: StatusCode, named: Option<LocalId>) -> String {
     let answer = move || async move {
         let mut response = status.into_response();

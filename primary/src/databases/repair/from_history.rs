@@ -1,9 +1,8 @@
 //! Rebuilds a damaged copy from this voter's own history, if no peer can send one.
 //!
-//! The history gets each committed transaction before the database's files do, and the log replays what a crash took from
-//! it. So it has the newest committed state, unless it has a gap or is damaged too. That state is built beside the old
-//! files, verified against its position, and synced. It then replaces the files as a peer's copy would. Other databases
-//! continue meanwhile.
+//! The history gets each committed transaction before the database's files do, and the log replays whatever the history lost in a
+//! crash. So it has the newest committed state, unless it has a gap or is damaged too. That state is built beside the old files,
+//! verified against its position, and synced. It then replaces the files as a peer's copy would. Other databases continue meanwhile.
 //!
 //! An older state never replaces the files. If more is committed meanwhile, `Databases::replace` keeps them.
 
@@ -16,7 +15,7 @@ use tidemark_protocol::{LocalId, Position};
 use super::Repairer;
 use crate::databases::error::DatabasesError;
 
-/// The history did not replace a damaged copy.
+/// Why a damaged copy could not be rebuilt from the history.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FromHistoryError {
     #[error("it keeps no history")]
@@ -35,7 +34,7 @@ pub(super) enum FromHistoryError {
 }
 
 impl Repairer {
-    /// Replaces the copy of a database by its newest committed state, and returns that. Only for a leader: it has applied all
+    /// Replaces the copy of a database by its newest committed state, and returns its position. Only for a leader: it has applied all
     /// of its log.
     pub(super) async fn rebuild_from_history(
         &self,
@@ -48,9 +47,9 @@ impl Repairer {
         let newest = known.into_iter().flatten().max_by(Position::age);
         let position = newest.filter(|newest| newest.reached(&handle.durable()));
         let position = position.ok_or(FromHistoryError::Unknown)?;
-        // The table is read after the position, so it has every request up to there.
+        // Read the request table after the position, so that it covers every transaction up to that position.
         let requests = handle.requests().await.ok_or(DatabasesError::Stopped)?;
-        // The replacement waits until the files are released.
+        // Drop the handle, because the replacement waits until the files are closed.
         drop(handle);
 
         let directory = self.databases.directory(database);

@@ -1,4 +1,4 @@
-//! Answers from this voter's archive for one stay of a database. [`tidemark_moves::past`] chooses the stay.
+//! Reads this voter's archive for one stay: a period that a database spent in this cell. [`tidemark_moves::past`] picks it.
 
 use std::convert::identity;
 use std::sync::Arc;
@@ -100,7 +100,7 @@ impl CellHistory for PastStates {
             handle.caught_up().await?;
             (since_ms, Some(present_position(&handle)?))
         } else {
-            // A history that has expired must not pass for that of an idle database.
+            // The database has left this cell. `u64::MAX` keeps an expired history from being mistaken for a time without writes.
             (u64::MAX, stay.last())
         };
         let what = format!("the state at {}", timestamp(time_ms.min(archive.now_ms())));

@@ -1,4 +1,4 @@
-//! Gives the history to streams of changes, at the leader and at followers. [`Lineage`] finds the way through it.
+//! Gives change streams access to the history, at the leader and at followers. [`Lineage`] locates the states.
 
 use std::io;
 use std::sync::Arc;
@@ -103,7 +103,7 @@ impl VoterPast {
     ) -> Result<VoterState, Failure> {
         let history = Arc::clone(&self.0);
         let found = history.watch_if_kept(lineage.find(at)).await?;
-        // The present needs no history.
+        // If the requested state is the current one, use a snapshot instead of the history.
         let (database, position) = (Arc::clone(handle.database()), found.position);
         let present = history.databases.context.on_sql_thread(move || {
             let snapshot = database.snapshot().ok()?;

@@ -1,7 +1,7 @@
 //! Makes this member's copy of a new branch, from its own files and history: `POST /tidemark/v1/cell/copies`.
 //!
-//! The request's body is a [`Link`] and the leader's time. The answer has a dot for each second of work, and then `done` or
-//! the reason of a failure. The work ends when the leader stops listening.
+//! The request's body is a [`Link`] and the leader's time. The answer has a dot for each second of work, and then `done` or the
+//! reason of a failure. The work ends when the leader disconnects.
 
 use std::convert::Infallible;
 use std::io;
@@ -34,15 +34,15 @@ use crate::standstill::while_moving;
 const COPIES_PATH: &str = "/tidemark/v1/cell/copies";
 const DONE: &str = "done";
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
-/// The longest silence of a member, and the time that it has to apply what the leader had applied.
+/// The read timeout for a member's response, and the time that a member has to catch up with the leader.
 const MEMBER_WAIT: Duration = Duration::from_secs(30);
-/// How often a member checks whether its copy has reached the origin.
+/// How often a member checks whether its copy of the parent database has reached the branch point.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 /// Largest body, of the request and of the answer.
 pub(crate) const BODY_BYTES_MAX: usize = 4096;
 
 impl PastStates {
-    /// Makes sure that this node's history has an origin and keeps it. Returns the number of its pages.
+    /// Ensures that this node's history has the state that a branch starts from, and pins it. Returns its page count.
     pub(crate) async fn keep_origin(
         &self,
         catalogue: &Catalogue,
@@ -51,7 +51,7 @@ impl PastStates {
         let Origin { database, position } = origin;
         self.archive()?.pins.request(origin);
         if self.databases.position(database) == Some(position) {
-            // The history lacks this state if the database had no write since history is kept.
+            // The history lacks the current state if the database has not been written since the history was turned on.
             self.keep_present(catalogue, database, position).await?;
         }
         self.page_count(catalogue, database, position).await
@@ -71,7 +71,7 @@ impl PastStates {
         request.for_member(member.node, member.incarnation)
     }
 
-    /// Waits until this node's copy of the parent, if it has one, has reached the origin. The caller bounds the time.
+    /// Waits until the local copy of the parent database, if any, has reached `origin`. The caller applies a timeout.
     pub(crate) async fn wait_applied(&self, origin: Origin) {
         let position = || self.databases.position(origin.database);
         while position().is_some_and(|at| !at.reached(&origin.position)) {
@@ -81,7 +81,7 @@ impl PastStates {
 
     /// Gives an unfinished database its first state and begins its history, durably.
     pub(crate) async fn make_copy(&self, link: Link, clock_ms: u64) -> Result<(), Failure> {
-        // The thread that copies stops when this is dropped.
+        // A progress counter. Dropping it cancels the thread that copies.
         let steps = Arc::new(AtomicU64::new(0));
         let archive = self.archive()?;
         let progress = || steps.load(Ordering::Relaxed) + archive.progress();
@@ -106,7 +106,7 @@ impl PastStates {
         applied
             .await
             .map_err(|_| failed("it is behind the leader".to_owned()))?;
-        // It must stay open, because opening removes a new file.
+        // Keep the empty branch open, because reopening it would remove the new file that is being built.
         let empty = self.databases.handle(branch).await?;
         let catalogue = self.catalogue.require()?;
         if !empty.is_empty() || catalogue.unfinished().all(|entry| entry.id != branch) {
@@ -123,7 +123,7 @@ impl PastStates {
         let (directory, steps) = (self.databases.directory(branch), Arc::downgrade(steps));
         let databases = Arc::clone(&self.databases);
         let step = move || {
-            // A removal or a repair waits for these files.
+            // Abort if a removal or a repair is waiting for these files.
             if databases.is_gone(branch) || databases.is_replacing(origin.database) {
                 return Err(io::ErrorKind::Interrupted.into());
             }
@@ -147,12 +147,12 @@ impl PastStates {
         if let Err(error) = archive.link(link, clock_ms).await {
             tracing::warn!(%branch, %error, "the history of a branch cannot refer to its parent's");
         }
-        // Without a link the history needs an image. If that fails too, the state machine notes a gap.
+        // Without a link to the parent's history, a full image is needed. If that fails too, the state machine records a gap.
         let _ = self.keep_present(&catalogue, branch, origin.first()).await;
         Ok(())
     }
 
-    /// Has another member do [`PastStates::make_copy`]. Returns false if its program is too old for that.
+    /// Requests [`PastStates::make_copy`] on another member. Returns false if its release does not support that.
     pub(crate) async fn ask_to_copy(
         &self,
         member: &MemberStatus,

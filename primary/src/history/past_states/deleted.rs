@@ -1,4 +1,4 @@
-//! What a voter knows about deleted databases.
+//! Records, lists and looks up deleted databases.
 //!
 //! The catalogue records each deletion. [`super::unrecorded`] finds those of earlier versions.
 //! The copies that moves leave are deleted too, but clients neither list nor undelete them.
@@ -29,28 +29,28 @@ const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
 /// The time between two checks of the catalogue.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-/// A deletion stays on record for twice as long as its history, because voters remove old files in their own time. These bound
-/// the additional time.
+/// Bounds on how long a deletion record outlives its history. The margin otherwise equals the retention, and is needed because each
+/// voter removes old files on its own schedule.
 const RECORDS_MARGIN_MIN: Duration = Duration::from_secs(3600);
 const RECORDS_MARGIN_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A deletion waits this long for the image of a database whose history has a gap. The image is finished in any case.
 const IMAGE_WAIT: Duration = Duration::from_secs(5);
-/// The pause that a client should make after that.
+/// The retry delay suggested to a client whose deletion must wait for the history.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The last state that the history has of a deleted database.
 pub(crate) struct LastState {
-    /// It is `None` if the history has nothing of the database.
+    /// `None` if the history has no state of the database.
     pub(crate) position: Option<Position>,
-    /// Whether the deletion has recorded where the database ended. Version 0.1.0 recorded nothing, nor did 0.2.0 while its
+    /// Whether the deletion has recorded the database's final position. Version 0.1.0 recorded nothing, nor did 0.2.0 while its
     /// history was off or for a database without files. And a record may have expired.
     pub(crate) is_proved: bool,
 }
 
 impl PastStates {
-    /// Gives the history the last state of a database whose files are about to go. Returns `false` if there is no history, or if its
-    /// disk is full or has failed: databases must be able to leave such a disk. Fails if it is worth waiting for the history.
+    /// Saves a database's last state in the history before its files are removed. Returns `false` if there is no history, or its disk
+    /// is full or has failed, which must not block the removal. Fails with a retryable error if the history is only busy.
     pub(crate) async fn keep_last_state(&self, database: LocalId) -> Result<bool, Failure> {
         let Some((archive, last)) = self.archive.as_ref().zip(self.databases.position(database))
         else {
@@ -82,7 +82,7 @@ impl PastStates {
         let Some(mut statements) = self.record_deletion(database, now_ms, true) else {
             return Ok(vec![settings::set_size_limit(database, None)]);
         };
-        // If the target is lost, this copy can be undeleted, and a retry must not repeat one of its writes.
+        // Record the recent write ids. If the move's target cell is lost and this copy is undeleted, retries must not run twice.
         if let Some(entry) = self.catalogue.require()?.get(database)
             && !writes.ids.is_empty()
         {
@@ -94,8 +94,8 @@ impl PastStates {
         Ok(statements)
     }
 
-    /// Returns the statements that record a deletion, if the database is listed. Without them, a history that is turned on again
-    /// later would pass its old end for the last state. The position is recorded only if the last write `has_ended`.
+    /// Returns the statements that record a deletion, if the database is listed. Without them, the old end of a history that is
+    /// turned on again would be mistaken for the last state. The position is recorded only if the last write `has_ended`.
     pub(crate) fn record_deletion(
         &self,
         database: LocalId,
@@ -107,7 +107,7 @@ impl PastStates {
             Some(position) => position.seq == Seq::ZERO,
             None => !self.databases.has(database),
         };
-        // In this order, a database whose files another deletion has just removed does not pass for unwritten.
+        // Read the catalogue second, so that a database that another deletion has just removed is not mistaken for unwritten.
         let catalogue = self.catalogue.get()?;
         let origin = catalogue.origin(database);
         let deletion = Deletion {
@@ -127,7 +127,7 @@ impl PastStates {
         Some(statements)
     }
 
-    /// Deletions and undeletions before this time are forgotten.
+    /// Returns the time before which records of deletions and undeletions expire.
     pub(crate) fn records_horizon_ms(&self) -> u64 {
         let kept = Some(self.config.history).filter(|it| !it.is_zero());
         let kept = kept.unwrap_or(crate::config::HISTORY);
@@ -151,13 +151,13 @@ impl PastStates {
         }
     }
 
-    /// Returns the state in which a deleted database comes back. Fails if the history lacks its last writes, or has a gap in
-    /// which it was deleted.
+    /// Returns the state that undeleting a database restores. Fails if the history lacks its last writes, or has a gap in which it
+    /// was deleted.
     pub(crate) async fn last_state(&self, entry: &CatalogueEntry) -> Result<LastState, Failure> {
         let (database, uuid) = (entry.id, entry.uuid);
         let recorded = self.last_position(database).await?;
         let kept = self.archive()?.read(database, move |history| {
-            // Later epochs are those of a restored cell that was given up again.
+            // Ignore epochs after the recorded one: they come from a restore of the cell that was later abandoned.
             let is_meant = |it: &Stretch| recorded.is_none_or(|(epoch, _)| it.last.epoch <= epoch);
             Ok(history.stretches().into_iter().rfind(is_meant))
         });
@@ -184,7 +184,7 @@ impl PastStates {
         Err(Failure::bad_request(text))
     }
 
-    /// Returns where a deleted database ended, if that is on record.
+    /// Returns the last epoch and sequence number of a deleted database, if recorded.
     pub(crate) async fn last_position(
         &self,
         database: LocalId,
@@ -196,8 +196,8 @@ impl PastStates {
         recorded.map_err(unreadable)
     }
 
-    /// Whether a database was undeleted before, and what became of it has left this cell without its end on record. If it is
-    /// lost, its name leads here.
+    /// Whether the database was undeleted before, and the resulting database has left this cell with no final position recorded. If
+    /// that successor is lost, a lookup by name finds this older database.
     async fn has_lost_successor(&self, database: LocalId) -> Result<bool, Failure> {
         let catalogue = self.catalogue.require()?;
         let successors = catalogue.undeleted().filter(|(_, it)| it.id == database);
@@ -245,7 +245,7 @@ impl PastStates {
                 match listed {
                     Some(Some(entry)) => return Some(entry.jurisdiction),
                     Some(None) if !self.databases.has(database) => return None,
-                    // This node has just started, or the database was just made.
+                    // The catalogue does not list the database yet: this node has just started, or the database is new.
                     _ => sleep(CHECK_EVERY).await,
                 }
             }
@@ -267,13 +267,13 @@ impl PastStates {
         &self,
         name: Option<&str>,
     ) -> Result<Vec<DeletedDatabase>, Failure> {
-        // In this order, a database that is created or deleted meanwhile does not pass for an unrecorded deletion.
+        // List the histories before reading the catalogue, so that a concurrent creation or deletion does not look unrecorded.
         let (histories, horizon_ms) = match &self.archive {
             Some(archive) => {
                 let histories = archive.histories().await.map_err(unreadable)?;
                 (histories, archive.horizon_ms())
             }
-            // Another cell may have an earlier database of the name.
+            // Answer a lookup by name even without a history, or it could resolve to an older database in another cell.
             None if name.is_some() => (Vec::new(), self.records_horizon_ms()),
             None => return Ok(Vec::new()),
         };
@@ -283,7 +283,7 @@ impl PastStates {
         let is_gone = |id: &LocalId| *id != LocalId::CATALOGUE && catalogue.get(*id).is_none();
         let mut others: BTreeSet<_> = histories.into_iter().filter(is_gone).collect();
         let is_fetching = self.is_fetching();
-        // A name must not pass to an earlier database because the history lacks the last one.
+        // In a lookup by name, keep deletions that lack a history. Otherwise the name would resolve to an older database.
         deletions.retain(|it| {
             others.remove(&it.entry.id)
                 || (name.is_some() || it.was_empty || is_fetching || self.is_outside(&it.entry))
@@ -297,7 +297,7 @@ impl PastStates {
         let has_enough = deletions.iter().any(is_enough);
         deletions.extend(self.look_up_all(others, has_enough).await?);
         deletions.retain(is_meant);
-        // A name must not pass to an earlier database because the last one was erased.
+        // In a lookup by name, keep erased databases. Otherwise the name would resolve to an older database.
         if name.is_none() {
             let erased = erasures::local_ids(&*self.catalogue).await?;
             deletions.retain(|it| !erased.contains(&it.entry.id));
@@ -341,7 +341,7 @@ impl PastStates {
         }
     }
 
-    /// The origin of a branch, whether or not it is still here.
+    /// Returns the state that a branch was created from, even if the branch was deleted or moved.
     pub(super) async fn origin(&self, database: LocalId) -> Result<Option<Origin>, Failure> {
         let origin = self.catalogue.require()?.origin(database);
         if origin.is_some() || self.databases.has(database) {
@@ -359,7 +359,7 @@ impl PastStates {
         moves::is_left_behind(&*self.catalogue, database).await
     }
 
-    /// Returns the end of a database's history, if it has one.
+    /// Returns the last gapless range of a database's history, if it has one.
     pub(crate) async fn last_stretch(&self, database: LocalId) -> Result<Option<Stretch>, Failure> {
         let last = self
             .archive()?

@@ -1,6 +1,7 @@
 //! Looks up deletions in the catalogue's history, if the catalogue has no record of them.
 //!
-//! Earlier versions made no record, or none while the history was off. And a record expires even if a history that is off does not.
+//! Earlier versions made no record, or none while the history was off. Records also expire while the history is off, though its files
+//! do not.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use super::PastStates;
 use super::deleted::unreadable;
 use crate::catalogue::read_whole;
 
-/// A database that begins with content gets its name within this many writes to the catalogue, or is assumed to.
+/// How many catalogue states are searched for the final name of a database that was created with content.
 const NAMING_WRITES_MAX: usize = 16;
 
 /// A deletion, as the catalogue's history shows it.
@@ -24,7 +25,7 @@ pub(super) struct LookedUp {
 }
 
 impl PastStates {
-    /// Looks up the deletions that the catalogue has no record of. Fails if a history cannot be read, unless it `may_skip` that.
+    /// Looks up the deletions that the catalogue has no record of. An unreadable history is an error unless `may_skip` is set.
     pub(super) async fn look_up_all(
         &self,
         mut gone: BTreeSet<LocalId>,
@@ -42,7 +43,7 @@ impl PastStates {
                     deletion,
                     was_named,
                 }) => drop(cache.insert(database, was_named.then_some(deletion))),
-                // Its last state or its name is not kept, so it cannot be undeleted.
+                // Skip the database: the history lacks its last state or its name, so it cannot be undeleted.
                 Err(failure) if failure.kind == FailureKind::NoDatabase || may_skip => {}
                 Err(mut failure) => {
                     failure.message += &format!(
@@ -55,7 +56,7 @@ impl PastStates {
         Ok(cache.values().flatten().cloned().collect())
     }
 
-    /// Finds a database in the catalogue of the time of its last write.
+    /// Finds a deleted database in the catalogue as it was at the time of that database's last write.
     pub(super) async fn look_up(&self, database: LocalId) -> Result<LookedUp, Failure> {
         let unknown = || Failure::no_database(database.uuid_if_first());
         let written_ms = self
@@ -93,8 +94,8 @@ impl PastStates {
         })
     }
 
-    /// Whether the catalogue still lists a database where its history breaks off after the database's last write. The end of an epoch
-    /// is no gap: a restore or recovery has left the database out.
+    /// Whether the database was deleted during a gap: the catalogue still lists it where the catalogue's history first stops after
+    /// `written_ms`. The end of an epoch does not count, as a restore or recovery has then left the database out.
     pub(super) async fn is_deleted_in_gap(
         &self,
         database: LocalId,
@@ -114,7 +115,7 @@ impl PastStates {
         Ok(catalogue.is_some_and(|it| it.get(database).is_some()))
     }
 
-    /// Returns `None` if the history lacks that state.
+    /// Reads the catalogue as it was at `state`. Returns `None` if the history lacks that state.
     async fn past_catalogue(&self, state: Position) -> Result<Option<Catalogue>, Failure> {
         let options = self.config.databases.engine.clone();
         let copy = self

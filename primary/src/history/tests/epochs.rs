@@ -1,4 +1,4 @@
-//! A history that spans a restore is proved and ages like any other.
+//! A history that spans a restore passes restore tests and expires like any other.
 
 use std::collections::HashMap;
 use std::time::Duration;

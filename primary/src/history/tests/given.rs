@@ -1,4 +1,4 @@
-//! The history of a copy that was given to another cell.
+//! The history of a copy that was moved to another cell.
 
 use tidemark_catalogue::deletions::Deletion;
 use tidemark_catalogue::{Tables, statement, text};
@@ -11,7 +11,7 @@ use super::*;
 use crate::calls::{Operations, call};
 use crate::testing::{DEADLINE, Ticking, start_by};
 
-/// At stake: a second owner by an undeletion, and the last state given out for a time whose history has expired.
+/// An undelete must not create a second owner, and a time whose history has expired must not resolve to the last state.
 #[tokio::test(flavor = "multi_thread")]
 async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed() {
     let (home, clock) = (TempDir::new().unwrap(), Arc::new(Ticking::default()));

@@ -1,4 +1,4 @@
-//! A model of databases that are written to, restored, branched, deleted and undeleted while the window passes over them.
+//! A model of databases that are written to, restored, branched, deleted and undeleted while the retention window advances.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use crate::calls::{Operations, sent};
 use crate::testing::{TABLE, Ticking, database, request, start_by};
 use crate::voter::Primary;
 
-/// Time between two rounds of changes: more than a segment is written to.
+/// Time between two rounds of changes. Long enough for each round to start a new segment.
 const DAY: Duration = Duration::from_secs(25 * 3600);
 const WINDOW: Duration = Duration::from_secs(3 * 24 * 3600);
 
 /// A state that a database had.
 struct State {
     bookmark: Bookmark,
-    /// A moment at which it was the newest.
+    /// A time at which this state was current.
     seen_ms: u64,
 }
 

@@ -22,12 +22,12 @@ use crate::testing::{Ticking, database, request, serving_after, start_by, write}
 use crate::voter::Primary;
 
 const LIMIT: Duration = Duration::from_secs(20);
-/// More than is spread over the log.
+/// Creates a database that is large enough for its branches to be copied outside the log.
 const LARGE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES ('first'); \
                      CREATE TABLE large AS SELECT zeroblob(17000000) AS content";
 const ALL: &str = "SELECT group_concat(v), (SELECT length(content) FROM large) FROM t";
 
-/// A cell of one with a large database, which stands at this position.
+/// Starts a single-voter cell with a large database. Returns the voter, the database and its position.
 async fn large(home: &DiskPath, clock: Arc<Ticking>) -> (Arc<Primary>, LocalId, Position) {
     let primary = start_by(home, clock).await;
     let handle = database(&primary).await;
@@ -36,7 +36,7 @@ async fn large(home: &DiskPath, clock: Arc<Ticking>) -> (Arc<Primary>, LocalId, 
     (primary, handle.id(), position)
 }
 
-/// Makes a pending branch whose content does not come before the second part of the result is dropped.
+/// Creates a pending branch. Its content is held back until the returned guard is dropped.
 async fn held_back<'p>(
     primary: &'p Primary,
     source: LocalId,
@@ -142,7 +142,7 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
         assert!(primary.verify(branch.uuid_if_first()).await.unwrap().intact);
     }
 
-    // Its past is the same after a deletion.
+    // The branch's history survives a delete and an undelete.
     primary.delete(present.uuid_if_first(), None).await.unwrap();
     assert_eq!(primary.catalogue.get().unwrap().origin(present), None);
     let back = LocalId::first(
@@ -199,7 +199,7 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     primary.stop().await;
 }
 
-/// At stake: the content is written more than once, or the past of a branch goes with its parent's.
+/// A branch's content must be written only once, and its history must outlive its parent's.
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent() {
     let home = TempDir::new().unwrap();
@@ -231,7 +231,7 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
         None,
     );
     let past = LocalId::first(past.await.unwrap().uuid);
-    // This one's file lacks pages.
+    // After this write, the branch's own file lacks some of its pages.
     sql(
         &primary,
         past,

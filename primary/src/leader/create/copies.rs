@@ -23,20 +23,20 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::failures::not_leading;
 use crate::leader::Leader;
 
-/// After a majority, the other members get as much time again, and at least this. One that is late must fetch the copy.
+/// Once a majority has copied, the other members get as much time again, and at least this. Late members fetch the copy.
 const MINORITY_WAIT_MIN: Duration = Duration::from_secs(5);
-/// The time for the commit, and the pause after a refusal that may pass.
+/// The timeout of the commit, and the pause before retrying a transient refusal.
 const COMMIT_WAIT: Duration = Duration::from_secs(30);
 const COMMIT_PAUSE: Duration = Duration::from_millis(20);
 
 impl Leader<'_> {
-    /// Returns false if too few other voters could make a copy, or if a member has gone back to an older program.
+    /// Has all members copy the branch, and commits it. Returns false if too few voters could, or a member was downgraded.
     pub(super) async fn copy_everywhere(&self, link: Link) -> Result<bool, Failure> {
         let copies = &self.context.environment.budget.branch_copies;
         let _permit = copies.reserve(1).await;
         let (members, clock_ms, begun) = (self.consensus.members(), self.now_ms(), Instant::now());
         let voters = members.members.iter().filter(|it| it.voter).count();
-        // During a change there are two majorities.
+        // A membership change needs two majorities, so require all voters during one.
         let mut needed = if members.changing {
             voters.saturating_sub(1)
         } else {

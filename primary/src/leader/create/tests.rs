@@ -1,4 +1,4 @@
-//! A database that never got its name leaves nothing behind.
+//! An unfinished creation of a database leaves no files and no catalogue entry.
 
 #![allow(clippy::unwrap_used)]
 
@@ -22,7 +22,7 @@ fn unfinished(primary: &Primary) -> Vec<LocalId> {
     catalogue.unfinished().map(|entry| entry.id).collect()
 }
 
-/// Waits until only `known` is there, in the catalogue and on disk.
+/// Waits until `known` is the only database in the catalogue and on disk.
 async fn nothing_is_left_but(primary: &Primary, known: LocalId) {
     let left = async {
         loop {
@@ -43,7 +43,7 @@ async fn client_that_goes_away_and_a_name_that_is_taken_meanwhile_leave_nothing(
     write(&handle, TABLE, term).await.unwrap();
     {
         let mut branching = pin!(primary.branch(handle.id().uuid_if_first(), None, "copy", None));
-        // Up to where it is listed and its content is on its way.
+        // Poll until the branch is in the catalogue and is waiting for its content.
         poll_fn(|context| {
             assert!(
                 branching.as_mut().poll(context).is_pending(),

@@ -8,13 +8,13 @@ use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase};
 
 type Uuids = BTreeSet<DatabaseId>;
 
-/// A database and all that began with its content.
+/// A database and all databases derived from it by branching or undeletion.
 pub(super) struct Family {
     database: NamedDatabase,
     records: Vec<Record>,
     /// The UUIDs that the database has had, through all its undeletions.
     own: Uuids,
-    /// Those, and the UUIDs of its branches and of theirs.
+    /// The UUIDs in `own`, and those of all direct and indirect branches.
     all: Uuids,
 }
 
@@ -50,14 +50,14 @@ impl Family {
         records.map(|it| it.uuid).collect()
     }
 
-    /// Returns the other databases that exist. One that is between two cells or is being created has no visible record.
+    /// Returns the other existing databases of the family, including hidden ones that are being moved or created.
     fn branches(&self) -> Uuids {
         let mut listed = &self.uuids_in(State::Visible) | &self.uuids_in(State::Invisible);
         listed.remove(&self.database.uuid);
         listed
     }
 
-    /// Returns what is to be erased. A branch that is kept also keeps its past from before an undeletion.
+    /// Returns the UUIDs to erase. A branch that is kept also keeps its past from before an undeletion.
     pub(super) fn doomed(&self, branches: Option<Branches>) -> Uuids {
         if branches == Some(Branches::Erase) {
             return self.all.clone();
@@ -67,7 +67,7 @@ impl Family {
         &(&self.all - &kept) - &their_past
     }
 
-    /// Gives UUIDs their names. One whose record has expired gets that of the database.
+    /// Pairs UUIDs with their names. A UUID whose record has expired gets the name of the database being erased.
     pub(super) fn named(&self, uuids: &Uuids) -> Vec<NamedDatabase> {
         let records = self.records.iter().filter(|it| !it.name.is_empty());
         let names = BTreeMap::from_iter(records.map(|it| (it.uuid, &it.name)));
@@ -102,7 +102,7 @@ impl Family {
     }
 }
 
-/// Adds the UUIDs that these databases had before an undeletion, and got by one.
+/// Adds all earlier and later UUIDs that undeletions link to these databases.
 fn with_undeletions(mut uuids: Uuids, records: &[Record]) -> Uuids {
     loop {
         let known = uuids.len();
@@ -141,7 +141,7 @@ mod tests {
         }
     }
 
-    /// At stake: an erasure takes a parent or a sibling with it, or leaves a former UUID or the branch of a branch.
+    /// An erasure must spare parents and siblings, and must include former UUIDs and branches of branches.
     #[test]
     fn erasure_reaches_all_lives_and_descendants_and_nothing_above() {
         let records = vec![

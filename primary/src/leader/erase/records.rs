@@ -1,4 +1,4 @@
-//! Finds all that this cell has on record about some databases. It goes through every entry and every deletion.
+//! Finds this cell's records of given databases, by scanning every catalogue entry and every deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ impl Leader<'_> {
         if !records.is_empty() {
             return Ok(records.into_values().collect());
         }
-        // Version 0.1.0 did not record its deletions. Only the history tells of them.
+        // Version 0.1.0 did not record its deletions, so search the history for them.
         let mut deleted = self
             .history
             .deleted_here(uuid.is_none().then_some(name_or_id))
@@ -88,7 +88,7 @@ impl Leader<'_> {
             created_ms: time_ms(&entry.created_at),
             ..Record::new(entry.id, entry.uuid, entry.final_name(), &entry.attributes)
         };
-        // In this order, a database that is deleted meanwhile is found at least once.
+        // Read the entries before the deletions, so that a database that is deleted meanwhile is found at least once.
         let catalogue = self.catalogue.require()?;
         let listed = catalogue.entries().map(|entry| Record {
             state: if entry.is_visible() {
@@ -108,7 +108,7 @@ impl Leader<'_> {
             };
             records.entry(record.id).or_insert(record);
         }
-        // An earlier version gave an undeleted database no attributes.
+        // Add the former UUIDs of undeleted databases, which an earlier version did not store in their attributes.
         for (id, former) in undeleted {
             let former = records
                 .get(&former)

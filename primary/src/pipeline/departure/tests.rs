@@ -21,7 +21,7 @@ use crate::testing::{
 };
 use crate::voter::Primary;
 
-/// Hides the row of the only database, as the decision does.
+/// Hides the row of the only database, as the decision of a move does.
 async fn give(primary: &Primary, database: LocalId, term: Term) {
     let name = text(Hidden::Given(CellId(1)).name(database, "orders"));
     let hide = vec![statement("UPDATE databases SET name = ?", [name])];
@@ -32,7 +32,7 @@ async fn give(primary: &Primary, database: LocalId, term: Term) {
         .close_given(&primary.catalogue.get().unwrap());
 }
 
-/// Runs `request` until the blocked writer has so many jobs.
+/// Runs `request` until the blocked writer has `jobs` jobs queued.
 async fn queue(handle: &DatabaseHandle, request: impl Future, jobs: usize) {
     tokio::select! {
         biased;
@@ -134,7 +134,7 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
     );
 }
 
-/// At stake: the write is in the log before the deletion, so its retry would run again after an undeletion.
+/// The write precedes the deletion in the log. Unless the deletion records its id, a retry would run again after an undelete.
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_records_a_write_in_flight_while_the_writer_is_busy() {
     let (_directory, primary, handle, term) = start_with_database().await;
@@ -156,7 +156,7 @@ async fn deletion_records_a_write_in_flight_while_the_writer_is_busy() {
         .unwrap();
     let recorded = answers::earlier_writes(&*primary.catalogue, "orders").await;
     assert_eq!(recorded.unwrap().ids, [id]);
-    // The position before that write must not pass for the last one.
+    // The position before the in-flight write must not be reported as the last one.
     assert_eq!(primary.history.last_position(handle.id()).await, Ok(None));
 }
 

@@ -38,7 +38,7 @@ impl OpenTransactions {
     ) -> Registration {
         let mut handles = self.handles.lock();
         let (last, count) = handles.entry(database).or_insert((Weak::new(), 0));
-        // The handle may be that of a new copy. The transactions of the old copy end then.
+        // Keep the newest handle. If the copy was replaced, the transactions on the old handle end anyway.
         *last = handle;
         *count += 1;
         drop(handles);
@@ -78,7 +78,7 @@ impl OpenTransactions {
     }
 
     fn for_each(&self, act: fn(&DatabaseHandle)) {
-        // A transaction that ends takes this lock, so it is released first.
+        // Release the lock before calling `act`, because ending a transaction takes it too.
         let handles: Vec<_> = self
             .handles
             .lock()

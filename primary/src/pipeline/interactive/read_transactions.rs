@@ -1,13 +1,13 @@
 //! The interactive transactions of a database that have not written yet.
 //!
-//! Each has its own reader ([`Pinned`]), which sees one snapshot. A reader takes memory and files, and keeps the WAL from
-//! starting over. So they are bounded:
+//! Each has its own reader ([`Pinned`]), which sees one snapshot. A reader takes memory and files, and keeps the WAL from being
+//! reset. So readers are limited:
 //!
 //! - A database has [`READERS_MAX`] readers. A further transaction waits, within its deadline. A node refuses more
 //!   readers than its budget has.
-//! - All readers are in the way if a transaction waits for one. Readers of an old snapshot are in the way if a checkpoint
-//!   could not finish. They then end as a holder of the write lock does: after 5 s without a statement, or after 30 s.
-//! - Other transactions end after 10 minutes without a statement, or when the node learns that their client is gone.
+//! - All readers count as blocking if a transaction waits for one. Readers of an old snapshot count as blocking if a checkpoint could
+//!   not finish. Blocking readers time out as a holder of the write lock does: after 5 s without a statement, or after 30 s.
+//! - Other transactions end after 10 minutes without a statement, or when the node detects that their client has disconnected.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -46,14 +46,14 @@ pub(crate) struct ReadTransactions {
 
 #[derive(Debug)]
 struct Entry {
-    /// Tells transactions of the same name apart.
+    /// Distinguishes successive transactions with the same id.
     serial: u64,
     /// The number of the next step.
     number: u32,
     since: Instant,
     /// When the last step ended.
     used: Instant,
-    /// This is `None` while a step runs.
+    /// The transaction's state between steps. `None` while a step runs.
     idle: Option<ReadState>,
     _registration: Registration,
 }
@@ -114,7 +114,7 @@ impl Default for ReadTransactions {
 }
 
 impl ReadTransactions {
-    /// Begins a transaction. It replaces an older one of this name.
+    /// Begins a transaction, replacing any older one with the id `name`.
     pub(crate) fn begin(
         &self,
         name: RequestId,
@@ -143,7 +143,7 @@ impl ReadTransactions {
         Ok(())
     }
 
-    /// Begins a step of the transaction of this name.
+    /// Begins step `number` of the transaction with the id `name`.
     pub(crate) fn take(&self, name: RequestId, number: u32) -> Lookup<'_> {
         let mut all = self.all.lock();
         let Some(entry) = all.get_mut(&name) else {
@@ -161,7 +161,7 @@ impl ReadTransactions {
         })
     }
 
-    /// Ends a transaction. Returns false if it is not here, or if a step runs, which may take it to the writer.
+    /// Ends a read transaction. Returns false if there is none, or if a running step may be upgrading it to a write.
     pub(crate) fn end(&self, name: RequestId) -> bool {
         let ended = self.all.lock().remove(&name);
         ended.is_some_and(|entry| entry.idle.is_some())
@@ -172,7 +172,7 @@ impl ReadTransactions {
         drop(ended);
     }
 
-    /// Records whether a reader kept the WAL from starting over.
+    /// Records whether a reader kept the last checkpoint from resetting the WAL.
     pub(crate) fn note_checkpoint(&self, is_held_up: bool) {
         self.holds_up_checkpoint
             .store(is_held_up, Ordering::Relaxed);
@@ -198,7 +198,7 @@ impl ReadTransactions {
         let ended: Vec<_> = over.iter().map(|(name, _)| all.remove(name)).collect();
         drop(all);
         if !ended.is_empty() {
-            // The next checkpoint shows whether that was enough.
+            // Clear the flag. The next checkpoint sets it again if readers still block it.
             self.note_checkpoint(false);
         }
         drop(ended);
@@ -233,7 +233,7 @@ impl ReadTransactions {
                 "{max} transactions read at this node: it takes no more"
             ))
         })?;
-        // The first one always passes, so that even the largest schema can be read in a transaction.
+        // The node's first pinned reader is always allowed, so that even the largest schema can be read in a transaction.
         let has_large_schemas = database.budget().are_schemas_too_large() && pool.used() > 1;
         let pinned =
             Pinned::begin(database).map_err(|error| read_failure(error, uuid, deadline.limit))?;

@@ -46,7 +46,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
         }
         let open = &handle.context.open;
         if open.has(handle.id()) {
-            // An earlier try of this request may have reached the writer.
+            // Roll back first: an earlier try of this BEGIN may have left the transaction open on the writer.
             handle.abandon(self.name);
         }
         let registration = open.register(handle.id(), Arc::downgrade(handle));
@@ -97,7 +97,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
 
     pub(crate) async fn roll_back(&self) -> Result<StepOutcome, Failure> {
         let (handle, name) = (self.handle, self.name);
-        // A late copy of the first statement must not take the transaction for lost, and begin it again.
+        // Record the rollback, so that a delayed duplicate of the first statement does not begin the transaction again.
         let note = move |writer: &mut Writer| writer.lock.note_ended(name, EndReason::RolledBack);
         if handle.read_transactions.end(name) {
             handle.post(note);
@@ -130,7 +130,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
     ) -> Result<StepOutcome, Failure> {
         let (handle, deadline) = (self.handle, self.deadline);
         let (mode, known) = (step.state().mode, step.state().reader.clone());
-        // `known_to_write` may predate a change of the schema, and a read-only transaction has no writer to correct it.
+        // A read-only transaction always tries the reader: `known_to_write` may be stale after a schema change.
         if mode == Mode::Read || !handle.known_to_write(&run.statements) {
             let is_new = known.is_none();
             let reader = match known {
@@ -151,7 +151,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
             };
             let read = self.read(&reader, &run).await?;
             if let Err(ReadError::Deadline) = read {
-                // The SQL thread may still use the reader.
+                // End the transaction, because the SQL thread may still be using its reader.
                 let (failure, is_open) = (timed_out(deadline.limit), false);
                 return Ok(StepOutcome::Refused { failure, is_open });
             }
@@ -246,7 +246,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
             }
             Err(failure) => return Err(failure),
         }
-        // If the transaction has read, the leader was confirmed then.
+        // Confirm leadership, unless the transaction's first read has already done so.
         if read.is_none()
             && let Some(end) = unconfirmed(self.confirm_or_abandon().await)
         {
@@ -295,7 +295,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
         Err(Failure::bad_request(text))
     }
 
-    /// Waits for the outcome of a COMMIT that an earlier try proposed. No client may hear "committed" before that.
+    /// Waits for the outcome of a COMMIT that an earlier try proposed. It must not be reported as committed before then.
     async fn await_earlier_commit(&self) -> Result<(), Failure> {
         let (name, (answer, written)) = (Some(self.name), oneshot::channel());
         self.handle

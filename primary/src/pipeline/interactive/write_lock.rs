@@ -34,15 +34,15 @@ use crate::sabotage;
 
 /// How long a client may be idle while others wait.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// The shortest idle time, after other clients forgot their transactions. It allows for a round trip around the world.
+/// The lower bound of the idle timeout, which shrinks after abandoned transactions. Allows a round trip around the world.
 const IDLE_MIN: Duration = Duration::from_millis(300);
-/// How long a client may be idle if no other waits. It blocks the purge of the log and keeps files open.
+/// The idle timeout if no other client waits. An open transaction still blocks log purges and keeps files open.
 const ALONE_IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a transaction may take while others wait.
 const LENGTH_MAX: Duration = Duration::from_secs(30);
 /// How many waiting writes run in a row before the writer applies what was committed meanwhile.
 const TOGETHER_MAX: usize = 32;
-/// How many end reasons are kept for clients that come back.
+/// How many reasons for ended transactions are kept, to report at their clients' next step.
 const ENDED_MAX: usize = 256;
 
 /// A job that waits for the lock.
@@ -53,9 +53,9 @@ type Job = Box<dyn FnOnce(&mut Writer) + Send>;
 pub(crate) struct ReadPhase {
     /// The number of the next step.
     pub(crate) number: u32,
-    /// The snapshot that it has read. It must not continue on another state.
+    /// The position of the snapshot that the transaction has read. It must not continue on another state.
     pub(crate) read: Option<Position>,
-    /// Its savepoint statements.
+    /// The savepoint statements that the transaction has run.
     pub(crate) savepoints: Vec<Statement>,
 }
 
@@ -113,8 +113,8 @@ enum Holder {
     /// This transaction is next, and waits until earlier proposals are applied.
     Next(LockRequest),
     Transaction(OpenTransaction),
-    /// The large record that leads to this position has no outcome yet. Those of other databases may overtake it, but not those
-    /// of this one.
+    /// A large transaction, which leads to this position, has no outcome yet. Writes to other databases may overtake it, but writes
+    /// to this database must not.
     Large(Position),
     /// The database is about to move to another cell.
     Move(HoldRequest),
@@ -127,12 +127,12 @@ pub(crate) struct LockState {
     holder: Holder,
     /// Writes that run before the next transaction begins.
     due: VecDeque<Job>,
-    /// Writes that came after those.
+    /// Writes that arrived after those in `due`. A waiting transaction goes before them.
     writes: VecDeque<Job>,
     begins: VecDeque<LockRequest>,
     /// How many transactions in a row were rolled back as idle.
     forgotten: u32,
-    /// The last transactions that were ended against their clients' will.
+    /// Recently ended transactions, with the reason to report to their clients.
     ended: VecDeque<(RequestId, EndReason)>,
 }
 
@@ -153,7 +153,7 @@ impl LockState {
     }
 }
 
-/// A writer, seen as the owner of its database's write lock.
+/// The operations on a database's write lock, whose state is in the borrowed writer.
 pub(crate) struct WriteLock<'w> {
     pub(crate) writer: &'w mut Writer,
 }
@@ -180,9 +180,9 @@ impl WriteLock<'_> {
 
     /// Queues a transaction for the lock. [`Self::advance`] grants it.
     pub(crate) fn request(&mut self, begin: LockRequest) {
-        // If this is a retry, no client can continue what the first try began.
+        // If this is a retry, roll back the first try's transaction, which no client can continue.
         if self.roll_back(begin.name) == Some(EndReason::Committed) {
-            // The caller may be gone.
+            // Ignore a failed send: the caller may have timed out.
             let _ = begin.granted.send(Ok(None));
             return;
         }
@@ -290,7 +290,7 @@ impl WriteLock<'_> {
             if let Err(error) =
                 owner.run_in_transaction(rights, &start.savepoints, &control, &mut unread)
             {
-                // `failure` notices if this fails.
+                // Ignore a failed rollback here: `writer.failure` below detects it.
                 let _ = owner.roll_back();
                 return Err(writer.failure(error, limit));
             }
@@ -364,7 +364,7 @@ impl WriteLock<'_> {
         None
     }
 
-    /// Has the outcome of an earlier COMMIT sent to `answer`, once it is known. Returns whether there was such a COMMIT.
+    /// Subscribes `answer` to the outcome of an earlier try's COMMIT. Returns whether there was one.
     pub(crate) fn join_commit(
         &mut self,
         name: Option<RequestId>,
@@ -378,7 +378,7 @@ impl WriteLock<'_> {
         self.writer.earlier_try(name, waiter).is_none()
     }
 
-    /// Rolls back the transaction of this name if it holds the lock. Otherwise returns how it ended.
+    /// Rolls back the transaction with the id `name` if it holds the lock. Otherwise returns how it ended.
     pub(crate) fn roll_back(&mut self, name: RequestId) -> Option<EndReason> {
         if matches!(&self.writer.lock.holder, Holder::Transaction(holder) if holder.name == name) {
             self.writer.lock.forgotten = 0;
@@ -415,7 +415,7 @@ impl WriteLock<'_> {
         self.end(Some(reason));
     }
 
-    /// Counts a step, if it is the next one of the holder.
+    /// Checks that this is the next step of the transaction that holds the lock, and advances its step number.
     fn count_step(&mut self, name: RequestId, number: u32) -> Result<(), StepOutcome> {
         let term = self.writer.context.term();
         if let Holder::Transaction(holder) = &mut self.writer.lock.holder
@@ -433,7 +433,7 @@ impl WriteLock<'_> {
         Err(StepOutcome::Ended(self.how_it_ended(name)))
     }
 
-    /// A COMMIT that is only proposed counts as committed here. [`Self::join_commit`] gives its outcome.
+    /// Returns why a transaction ended. A proposed COMMIT counts as committed; [`Self::join_commit`] gives its real outcome.
     fn how_it_ended(&self, name: RequestId) -> EndReason {
         let is_committed = !matches!(self.writer.committed(name), Ok(None));
         let in_flight = || {
@@ -494,7 +494,7 @@ impl WriteLock<'_> {
     }
 }
 
-/// Returns the reason if a transaction must end. `forgotten` counts those before it that ended as idle, in a row.
+/// Returns the reason if a transaction has timed out. `forgotten` counts the consecutive idle timeouts before it.
 pub(crate) fn overdue(
     used: Instant,
     since: Instant,
@@ -517,7 +517,7 @@ pub(crate) fn overdue(
     }
 }
 
-/// Fails in SQLite's words if a transaction that wants to write has read a state that is no longer the newest.
+/// Fails with `SQLITE_BUSY_SNAPSHOT` if a transaction that is about to write has read a stale snapshot.
 pub(crate) fn check_unchanged(
     read: Option<Position>,
     newest: Option<Position>,

@@ -1,4 +1,4 @@
-//! Step 2 for writes that have no statements in memory: an import, a restore, and the first transaction of a branch.
+//! Executes writes that have no statements in memory: an import, a restore, and the first transaction of a branch.
 
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ impl Writer {
         });
     }
 
-    /// Writes the pages that differ from a past state. `answer` makes the answer from the position before. It writes nothing if
-    /// another state than `if_newest` is the newest.
+    /// Writes the pages that differ from a past state. `answer` builds the response from the position before the restore. Writes
+    /// nothing if `if_newest` is set and is not the newest position.
     pub(crate) fn restore(
         &mut self,
         past: &PastPages,
@@ -72,7 +72,7 @@ impl Writer {
         limit: Duration,
         run: impl FnOnce(&mut Self, Stamp) -> Result<Execution, ExecuteError>,
     ) {
-        // The batch must not wait for an execution that is this long.
+        // Propose the batch first, so that it does not wait for this long execution.
         self.propose_batch();
         let Some(write) = self.unless_repeated(write) else {
             return;

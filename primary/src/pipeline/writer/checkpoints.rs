@@ -22,13 +22,13 @@ use tokio::sync::oneshot;
 
 use super::Writer;
 
-/// Frames since the last checkpoint from which another is due.
+/// A checkpoint is due once the WAL has grown by this many frames since the last one.
 const DUE_FRAMES: u32 = 4_000;
-/// Frames that the writer copies itself: some milliseconds.
+/// With at most this many frames left, the writer copies them itself, which takes a few milliseconds.
 const REST_FRAMES: u32 = 400;
-/// Frames since the last checkpoint from which the writer copies whatever is left: 125 MiB.
+/// After this many frames (125 MiB) since the last checkpoint, the writer copies all that is left, and writes wait.
 const FRAMES_MAX: u32 = 32_000;
-/// Frames in the WAL from which a checkpoint waits a little for readers, so that the WAL can start over.
+/// With this many frames in the WAL, a checkpoint waits briefly for readers, so that the WAL can be reset.
 const RESTART_FRAMES: u32 = 8_000;
 
 /// Receives the position once all committed transactions are durable in the database's own files.
@@ -37,20 +37,20 @@ type Persisted = oneshot::Sender<Result<Position, EngineError>>;
 /// The progress of a database's checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
-    /// Frames that the WAL had at the last one, if it did not start over since.
+    /// The WAL's frame count at the last checkpoint, or 0 if the WAL has been reset since.
     last: u32,
-    /// A SQL thread copies.
+    /// Whether a SQL thread is copying frames in the background.
     copying: bool,
     /// Most frames that the WAL's file has had.
     longest: u32,
     /// Callers whose request table is not durable yet. A SQL thread writes it for the first of them.
     saving: VecDeque<Persisted>,
-    /// Callers that wait for step 4, each with the position up to which the table is durable.
+    /// Callers that wait for the checkpoint to finish, each with the position up to which the request table is durable.
     asked: Vec<(Persisted, Position)>,
 }
 
 impl Writer {
-    /// Step 1, after an apply.
+    /// Starts a checkpoint after an apply, if the WAL has grown enough (step 1).
     pub(super) fn checkpoint_if_due(&mut self) {
         let is_due = self.frames_since_last() >= DUE_FRAMES;
         if is_due && !self.checkpoints.copying && !self.owner.is_interactive() {
@@ -68,7 +68,7 @@ impl Writer {
         frames - self.checkpoints.last
     }
 
-    /// Step 1, for a purge of the log.
+    /// Saves the request table and starts a checkpoint, so that the log can be purged (step 1).
     pub(crate) fn persist(&mut self, asked: Persisted) {
         self.checkpoints.saving.push_back(asked);
         if self.checkpoints.saving.len() == 1 {
@@ -100,7 +100,7 @@ impl Writer {
         );
     }
 
-    /// The table is replaced as a whole, so a write that found the disk full can be tried again later.
+    /// Continues after saving the request table. A failure is not fatal: the file is replaced whole, so it can be retried.
     fn requests_saved(&mut self, saved: io::Result<Position>) {
         let asked = self
             .checkpoints
@@ -115,7 +115,7 @@ impl Writer {
                 }
             }
             Err(source) => {
-                // The caller may be gone.
+                // Ignore a failed send: the caller may have been cancelled.
                 let _ = asked.send(Err(EngineError::Io {
                     doing: "write the table of requests in",
                     path: self.directory.clone(),
@@ -128,7 +128,7 @@ impl Writer {
         }
     }
 
-    /// Step 2, or 4 if that is not worth it.
+    /// Copies WAL frames in the background (step 2), or finishes on the writer (step 4) if that would not pay off.
     fn continue_copy(&mut self) {
         self.write_dirty_pages();
         let is_worth_it = self.owner.frames_to_copy() > REST_FRAMES
@@ -146,7 +146,7 @@ impl Writer {
         }
     }
 
-    /// Step 3.
+    /// Continues the checkpoint after a background copy has ended (step 3).
     fn copied(&mut self, copied: Copied) {
         self.checkpoints.copying = false;
         match self.owner.copied(copied) {
@@ -161,7 +161,7 @@ impl Writer {
         }
     }
 
-    /// Step 4.
+    /// Finishes the checkpoint on the writer (step 4).
     fn copy_rest(&mut self) {
         if self.checkpoints.asked.is_empty() {
             self.checkpoint();
@@ -179,9 +179,9 @@ impl Writer {
 
     fn finish_persist(&mut self) {
         for (asked, saved) in std::mem::take(&mut self.checkpoints.asked) {
-            // The requests of what was committed since the table was written are in the log alone.
+            // Report the older position: the request ids committed since the request table was saved are only in the log.
             let older = |durable| std::cmp::min_by(saved, durable, Position::age);
-            // The caller may be gone.
+            // Ignore a failed send: the caller may have been cancelled.
             let _ = asked.send(self.make_durable().map(older));
         }
     }
@@ -196,7 +196,7 @@ impl Writer {
         } else {
             CheckpointMode::Passive
         };
-        // This counts even if a long reader blocks the checkpoint. Otherwise every commit would try again.
+        // Record the attempt even if a long reader blocks the checkpoint. Otherwise every commit would try again.
         self.checkpoints.last = frames;
         match self.owner.checkpoint(mode) {
             Ok(report) => self.note_readers(&report),
@@ -207,7 +207,7 @@ impl Writer {
         }
     }
 
-    /// Reports whether read transactions blocked the checkpoint. They may not do so for ever.
+    /// Records whether read transactions blocked the checkpoint, so that they can be timed out.
     fn note_readers(&self, report: &CheckpointReport) {
         if let Some(handle) = self.handle.upgrade() {
             let is_held_up = report.busy || report.durable.is_none();
@@ -215,15 +215,15 @@ impl Writer {
         }
     }
 
-    /// A checkpoint that fails, even on a full disk, ends the node, because the file is between two states.
+    /// Checkpoints and syncs. Any failure, even a full disk, shuts the node down, because the file is between two states.
     fn make_durable(&mut self) -> Result<Position, EngineError> {
         if self.replaced || self.deleted {
             return Ok(self.owner.durable());
         }
-        // The next open would read the whole WAL, even if all of it is copied.
+        // Reset even a WAL that is fully copied, or the next open would read all of it.
         let has_wal = self.owner.wal_frames() > 0 && !self.owner.is_interactive();
         if has_wal || self.owner.position() != Some(self.owner.durable()) {
-            // Freeing the WAL's file takes some milliseconds, and a busy database needs it again at once.
+            // Truncate only an idle or oversized WAL: that takes some milliseconds, and a busy database needs the space again at once.
             let mode = if self.in_flight.is_empty() || self.checkpoints.longest > FRAMES_MAX {
                 self.checkpoints.longest = 0;
                 CheckpointMode::Truncate

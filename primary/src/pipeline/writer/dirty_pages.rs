@@ -1,10 +1,10 @@
-//! Decides when a database keeps applied pages in memory, and writes them once it is quiet.
+//! Decides when a database buffers applied pages in memory, and writes them to the WAL once it is idle.
 
 use tidemark_protocol::LocalId;
 
 use super::Writer;
 
-/// A database writes the pages of its first applies at once. One that wakes for a few writes would gain nothing from the memory.
+/// A database buffers pages only after this many applies. One that opens for a few writes would gain nothing from it.
 const BUSY_APPLIES: u64 = 16;
 
 /// Counts the applies since the database was opened.
@@ -17,7 +17,7 @@ pub(super) struct Applies {
 impl Writer {
     pub(super) fn count_apply(&mut self) {
         self.applies.count += 1;
-        // A start and the offline tools read the catalogue's files before the log.
+        // Never buffer the catalogue's pages: startup and the offline tools read its files before the log.
         let is_catalogue = self.database.id() == LocalId::CATALOGUE;
         if self.applies.count == BUSY_APPLIES && !is_catalogue {
             let pool = &self.context.environment.budget.dirty_page_bytes;

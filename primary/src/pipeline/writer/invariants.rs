@@ -9,13 +9,12 @@
 //! - Answers leave in the order of their states, so no later answer takes back an earlier one.
 //! - The tip's sequence number was given to a proposal. A number is used once, regardless of who leads next.
 //!
-//! The ends are compared after each write and each apply. What lies between them is checked only in debug builds.
+//! The first and last request in flight are checked after each write and each apply. Those between them are checked only in debug builds.
 
 use super::Writer;
 
 impl Writer {
-    /// Ends the node if an invariant is broken, because its next answers could be wrong. A restart recovers from the
-    /// files.
+    /// Shuts the node down if an invariant is broken, because its next answers could be wrong. A restart recovers from the files.
     pub(super) fn check(&self) {
         if let Some(reason) = self.contradiction() {
             let database = self.database.id();
@@ -34,7 +33,7 @@ impl Writer {
     }
 
     fn contradiction(&self) -> Option<String> {
-        // Content at an unknown position answers no request.
+        // There is nothing to check at an unknown position, because such a copy answers no requests.
         let (acknowledged, tip) = (self.owner.position()?, self.owner.tip()?);
         let first = self.in_flight.front().map(|entry| entry.up_to);
         if let Some(first) = first.filter(|first| acknowledged.reached(first)) {

@@ -16,7 +16,7 @@ use super::{AfterRelease, Applier, CHECKPOINT_FRAMES, Phase, RESTART_FRAMES, WAL
 use crate::copy::{Command, DatabaseCopy};
 use crate::copy_status::Condition;
 
-/// After this time, files that are still open count as a failure of storage, which is retried.
+/// How long to wait for listeners to close the files. Files still open after that cause a storage failure, which is retried.
 const LISTENERS_WAIT: Duration = Duration::from_secs(30);
 
 /// The reason for not reading a copy whose files differ from what was written.
@@ -25,7 +25,7 @@ const CHANGED: &str = "pages changed on disk";
 pub(super) enum OpenFailure {
     /// The content is not usable: resynchronise.
     Damaged(String),
-    /// The machine failed: try again later.
+    /// An I/O or system error: retry later.
     Storage(String),
 }
 
@@ -38,7 +38,7 @@ impl Applier {
         let Some(position) = claimed else {
             return self.on_open(copy);
         };
-        // The copy starts asleep. Opening it verifies the position before anything is read.
+        // Leave the files closed. Opening them later verifies the claimed position before anything is read.
         self.asleep = Some(position);
         self.publish(copy, Condition::Detached);
         self.follow(copy);
@@ -51,7 +51,7 @@ impl Applier {
             return;
         }
         if failed_before {
-            // Transactions that these files missed may still be on their way. Only starting over tells them from the wanted ones.
+            // Transactions of the old subscription may still be in flight. Only a resync separates them from the new ones.
             self.ask_for_resync(copy);
         } else {
             self.follow(copy);
@@ -63,9 +63,9 @@ impl Applier {
         self.phase = Phase::Idle;
         match self.open(copy) {
             Ok(Some(position)) => {
-                // Perhaps an older position than before: a failed install may have taken the WAL.
+                // The position may be older than before, because a failed install may have deleted the WAL.
                 let condition = match self.outbox {
-                    // The caller follows the source next, and publishes that.
+                    // The caller subscribes next, and then publishes the new condition.
                     Some(_) => Condition::Opening,
                     None => Condition::Detached,
                 };
@@ -106,7 +106,7 @@ impl Applier {
         })?;
         let position = owner.position();
         if position.is_none() {
-            // Closed again at once: its pages are read as raw bytes.
+            // The content is at no known position. Close the database: the resync reads its file as raw pages.
             drop(database);
             owner.close();
             return Ok(None);
@@ -247,7 +247,7 @@ impl Applier {
         }
         match self.phase {
             Phase::Idle | Phase::Following => self.pages_changed(copy),
-            // The coming image then makes a new file, and keeps no page without checking its hash.
+            // A resync is under way. Marking the damage makes it build a new file, and check the hash of every page that it reuses.
             Phase::Asked | Phase::Resync(_) => self.set_damaged(copy, CHANGED),
             Phase::Releasing(_) => {}
         }

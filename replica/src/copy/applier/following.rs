@@ -70,7 +70,7 @@ impl Applier {
     ) {
         let budget = self.resources.budget();
         if self.asleep.is_some() && budget.is_short_for_commits() {
-            // Transactions can open copies faster than idle ones close.
+            // Close the copy again after this batch: resources are short, and transactions can open copies faster than idle ones close.
             copy.send(Command::Sleep);
         } else {
             copy.touch();
@@ -92,7 +92,7 @@ impl Applier {
                 fail::fail_point!("replica::after_apply");
                 self.backoff.reset();
                 if self.paused.take().is_some() || !self.continued {
-                    // This source needs no image, though an earlier one may have begun one.
+                    // Discard any partial image from an earlier attempt: this source continues with transactions.
                     ImageReceiver::discard(&copy.directory());
                 }
                 self.continued = true;
@@ -125,12 +125,12 @@ impl Applier {
 
     pub(super) fn on_dropped(&mut self, copy: &Arc<DatabaseCopy>) {
         if self.outbox.as_ref().is_some_and(|it| it.is_to_parent()) {
-            // The database may live on, outside the parent's jurisdictions or beyond its disk.
+            // The database may still exist, but be outside the parent's jurisdictions or not fit on its disk.
             copy.refused();
             return self.ask_parent_again(copy, PAUSE_MAX);
         }
-        // Only the catalogue decides when the files go. The source may also get the database a little after its own catalogue
-        // lists it.
+        // Keep the files and retry: only the catalogue decides on deletion. The source may also get the database a little after its
+        // own catalogue lists it.
         self.go_idle();
         self.publish(copy, Condition::Detached);
         self.retry_after(copy, DROPPED_PAUSE);
@@ -151,7 +151,7 @@ impl Applier {
         self.retry_after(copy, pause.min(pause_max));
     }
 
-    /// Tries once more on this connection, after a pause.
+    /// Schedules a new subscription on the current connection, after `pause`.
     pub(super) fn retry_after(&self, copy: &Arc<DatabaseCopy>, pause: Duration) {
         let Some(number) = self.outbox.as_ref().map(|outbox| outbox.number()) else {
             return;
@@ -175,7 +175,7 @@ impl Applier {
     }
 }
 
-/// Returns the span around applying. It is a trace of its own, because a batch may hold many requests. It logs their ids.
+/// Returns the tracing span for applying a batch, and logs its request ids. It is a root span, as a batch has many requests.
 fn apply_span(database: LocalId, transactions: &[Transaction]) -> Span {
     let span = debug_span!(
         target: TARGET,

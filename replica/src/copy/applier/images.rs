@@ -1,4 +1,4 @@
-//! Resynchronising: the source gets the hashes of what is here and sends the pages that differ.
+//! Resynchronising: the replica sends the hashes of its pages, and the source sends the pages that differ.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::copy_status::Condition;
 use crate::sabotage;
 
 impl Applier {
-    /// Makes the source start over with this database. What it has sent already is of no use.
+    /// Requests a full resync of this database from the source. Messages already in flight are ignored.
     pub(super) fn ask_for_resync(&mut self, copy: &Arc<DatabaseCopy>) {
         let database = self.id;
         if let Some(outbox) = &self.outbox {
@@ -76,7 +76,7 @@ impl Applier {
         }));
     }
 
-    /// Expects nothing more of the source, and keeps an unfinished image for the next try.
+    /// Enters `Phase::Idle`, and keeps an unfinished image for the next attempt.
     pub(super) fn go_idle(&mut self) {
         if let Phase::Resync(resync) = std::mem::replace(&mut self.phase, Phase::Idle) {
             self.paused = Some(Box::new(resync.pause()));
@@ -95,7 +95,7 @@ impl Applier {
             return OldPages::default();
         }
         let snapshot = self.files.as_ref().map(|(_, database)| database.snapshot());
-        // A copy that has asked for the image itself has a reason to doubt its files.
+        // Trust the known hashes only if the source started the resync. If the replica did, its files may be damaged.
         let is_only_old = matches!(self.phase, Phase::Following) && self.is_sound();
         let old = match snapshot {
             Some(Ok(snapshot)) if is_only_old => Ok(OldPages::known(snapshot)),
@@ -109,7 +109,7 @@ impl Applier {
         })
     }
 
-    /// Notes the image's position, unless that shows that the source lacks this copy's state. A current source reports that itself.
+    /// Starts receiving an image, unless its position shows that the source lacks this copy's state. Newer sources report that themselves.
     pub(super) fn on_image_begin(
         &mut self,
         copy: &Arc<DatabaseCopy>,
@@ -118,7 +118,7 @@ impl Applier {
     ) {
         let directory = copy.directory();
         let is_child = self.outbox.as_ref().is_some_and(|it| it.is_to_parent());
-        // The readers of a leader may be a moment behind what it has sent on this connection.
+        // Skip the check for a leader that has already advanced this copy: its snapshots may briefly lag behind what it has sent.
         let here = self
             .readable_position()
             .filter(|_| is_child || !self.continued);
@@ -129,7 +129,7 @@ impl Applier {
             && !(is_child && sabotage::takes_older_images())
         {
             if is_child {
-                // A parent is only late.
+                // An older image from a parent replica only means that the parent lags, so retry.
                 copy.unfollow(outbox);
                 return self.on_older_image(copy);
             }
@@ -142,7 +142,7 @@ impl Applier {
         });
     }
 
-    /// Asks for another image after a pause. Only starting over tells the rest of this one from what follows.
+    /// Requests another image after a pause. Only a new resync separates the rest of the rejected image from what follows.
     fn on_older_image(&mut self, copy: &Arc<DatabaseCopy>) {
         self.resyncs_failed = self.resyncs_failed.max(1);
         self.on_not_yet(copy);
@@ -179,7 +179,7 @@ impl Applier {
         }
     }
 
-    /// Applies a delta, or prepares a new file. A slow disk takes long for that; the old state is read meanwhile.
+    /// Applies a complete image as a delta, or prepares a new file. That may be slow; reads use the old state meanwhile.
     fn finish_image(&mut self, copy: &Arc<DatabaseCopy>, resync: Resync) {
         let Received {
             result,
@@ -187,7 +187,7 @@ impl Applier {
             kept,
         } = match resync.receiver.finish(self.is_sound()) {
             Ok(complete) => complete,
-            // The hashes were those that the pages should have. The next try reads the pages.
+            // A local page differs from its known hash, which was sent unchecked. The next attempt hashes the actual pages.
             Err(AssemblyError::Changed { .. }) if !resync.was_damaged => {
                 return self.pages_changed(copy);
             }
@@ -230,8 +230,8 @@ impl Applier {
         }
     }
 
-    /// Handles a failed image. A source that broke the protocol is left. Otherwise the applier tries again without the old pages,
-    /// and after a second failure with pauses, because the disk is probably full.
+    /// Handles a failed image. If the source broke the protocol, the connection is closed. Otherwise the applier tries again without
+    /// the old pages, and after a second failure with pauses, because the disk is probably full.
     pub(super) fn resync_failed(&mut self, copy: &Arc<DatabaseCopy>, error: &AssemblyError) {
         tracing::warn!(db = %self.id, error = with_causes(error), "resynchronising a database failed");
         self.resyncs_failed += 1;
@@ -254,7 +254,7 @@ impl Applier {
         let position = prepared.position();
         fail::fail_point!("replica::before_install");
         if let Err(error) = prepared.install() {
-            // The old file is there, unless installing had begun.
+            // Reopen the old file, which still exists unless the install had begun to replace it.
             if self.reopen(copy) {
                 self.resync_failed(copy, &error.into());
             }

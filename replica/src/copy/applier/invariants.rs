@@ -1,4 +1,4 @@
-//! What holds of a copy between any two steps of its applier.
+//! The invariants of a copy between any two steps of its applier.
 //!
 //! ```text
 //! published <= position that readers see = position of the owner       (while the slot is filled)

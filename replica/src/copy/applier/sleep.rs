@@ -20,7 +20,7 @@ impl Applier {
             return self.on_verify(copy);
         }
         let quiet = matches!(self.phase, Phase::Idle | Phase::Following);
-        // Closing would hold up all reads and transactions until a long read ends. The slot has the second reference.
+        // Do not close during a read: that would block all reads and transactions until it ends. Two references are ours and the slot's.
         let is_read = || copy.peek().is_some_and(|open| Arc::strong_count(&open) > 2);
         if !quiet
             || is_read()
@@ -29,7 +29,7 @@ impl Applier {
         {
             return;
         }
-        // A WAL would have to be recovered at the next opening.
+        // Empty the WAL first, or the next open would have to recover it.
         if owner.wal_frames() > 0 {
             match owner.checkpoint(CheckpointMode::Truncate) {
                 Ok(report) if report.durable.is_some() => self.frames_checkpointed = 0,
@@ -50,7 +50,7 @@ impl Applier {
         self.asleep = position;
     }
 
-    /// Opens the files of a copy that sleeps. Returns false if they changed or failed; their repair has then begun.
+    /// Reopens the files if they were closed as idle. Returns false if they changed or failed; their repair has then begun.
     pub(super) fn wake(&mut self, copy: &Arc<DatabaseCopy>) -> bool {
         let Some(position) = self.asleep.take() else {
             return true;

@@ -90,7 +90,7 @@ impl Subscribers {
             .context("answers are missing")?
     }
 
-    /// Waits for so many answers. Returns when the last came.
+    /// Waits for `count` answers. Returns the arrival time of the last.
     pub(crate) async fn take(&mut self, mut count: u64) -> anyhow::Result<Instant> {
         loop {
             let (at, answers) = self.next().await?;
@@ -133,7 +133,7 @@ pub(super) async fn fan_out(args: &Args) -> anyhow::Result<String> {
     ))
 }
 
-/// How the index of channels came to be.
+/// When the index on channels was created.
 #[derive(Clone, Copy)]
 pub(super) enum Index {
     /// The index was created after the rows, so its pages are full and most inserts split one.
@@ -198,7 +198,7 @@ fn chatter(args: &Args, begun: Instant) -> Request {
     })
 }
 
-/// The cost is the CPU beyond that of a node with the same writes and no subscribers.
+/// Measures live point queries: the extra CPU time over a node with the same writes and no subscribers.
 pub(super) async fn points(args: &Args) -> anyhow::Result<String> {
     let clusters = [chat(args, Index::New).await?, chat(args, Index::New).await?];
     let node = &clusters[0].primary;

@@ -20,14 +20,14 @@ use crate::server::{node_program, resident_mib};
 const MISSED: u64 = 100;
 /// Consumers that read nothing.
 const STALLED: u32 = 100;
-/// Their connections fill within this time.
+/// The socket buffers of stalled consumers fill within this time.
 const FILL_TIME: Duration = Duration::from_secs(2);
-/// Then they are measured for this long, because a node cuts them off after 30 s.
+/// How long stalled consumers are measured. A node disconnects them after 30 s.
 const STALL_TIME: Duration = Duration::from_secs(20);
 /// The pause between two writes whose events are timed.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Has the number of changes that a stream has brought, and the time of the last.
+/// Tracks the number of changes received from a stream, and the arrival time of the last.
 pub(super) struct Consumer(watch::Receiver<(u64, Instant)>);
 
 impl Consumer {
@@ -62,7 +62,7 @@ impl Consumer {
         Ok(Self(count))
     }
 
-    /// Waits until exactly so many changes have come. Returns when the last did.
+    /// Waits for exactly `changes` changes. Returns the arrival time of the last.
     async fn reaches(&mut self, changes: u64) -> anyhow::Result<Instant> {
         let reached = timeout(MESSAGE_WAIT, self.0.wait_for(|it| it.0 >= changes)).await;
         let (count, at) = *reached
@@ -108,7 +108,7 @@ fn random_updates(rows: u64) -> Request {
     })
 }
 
-/// A round with a consumer ends when that has the last change.
+/// Measures write rates with and without a consumer. A round ends when the consumer has the last change.
 pub(super) async fn writes(args: &Args) -> anyhow::Result<String> {
     let (program, rows) = (node_program()?, args.rows);
     let mut clusters = Vec::new();
@@ -121,7 +121,7 @@ pub(super) async fn writes(args: &Args) -> anyhow::Result<String> {
     let mut order = Vec::from_iter(0..clusters.len());
     for _ in 0..args.rounds {
         let mut rates = [f64::NAN; 3];
-        // A node still writes to the disk after its round, so each follows each.
+        // A node still writes to disk after its round, so shuffle the order to spread that effect.
         fastrand::shuffle(&mut order);
         for &at in &order {
             let begun = Instant::now();
@@ -160,7 +160,7 @@ pub(super) async fn writes(args: &Args) -> anyhow::Result<String> {
     ))
 }
 
-/// The transaction is timed from its answer, which leaves when its state is readable.
+/// Measures streaming a snapshot and a large transaction. The latter is timed from the write's response.
 pub(super) async fn snapshot(args: &Args) -> anyhow::Result<String> {
     let cluster = filled(&node_program()?, args.rows).await?;
     let (http, database) = (
@@ -185,7 +185,7 @@ pub(super) async fn snapshot(args: &Args) -> anyhow::Result<String> {
     ))
 }
 
-/// An event that comes before the answer counts as 0. So the time from the request is given too, which includes the commit.
+/// Measures event latency from the write's response (0 if the event is earlier), and from its request.
 pub(super) async fn latency(args: &Args) -> anyhow::Result<String> {
     let cluster = filled(&node_program()?, args.rows).await?;
     let database = patient_client(&cluster.primary)?.database("bench");

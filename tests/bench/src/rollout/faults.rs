@@ -16,7 +16,7 @@ use crate::table::Table;
 
 const APPLY: &str = "migrations apply tenant-* --template template --json";
 const POISONED: &str = "tenant-7";
-/// So often the command and a leader are killed.
+/// How many times the command and a leader are killed.
 const KILLS: usize = 6;
 const KILL_EVERY: Duration = Duration::from_secs(6);
 const CHANGE_EVERY: Duration = Duration::from_millis(200);
@@ -126,7 +126,7 @@ pub(super) async fn run(tenants: usize) -> anyhow::Result<()> {
     table.end()
 }
 
-/// Counts what succeeds. It never returns.
+/// Creates and moves tenants forever, and counts the successes.
 async fn sign_up_and_move(
     client: &Client,
     tenants: usize,

@@ -4,53 +4,53 @@ use super::{Guarantee, Violation};
 
 macro_rules! checks {
     ($($(#[$doc:meta])* $check:ident,)*) => {
-        /// One check of the checker: that a promise was kept.
+        /// One property that the checker verifies.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Check {
             $($(#[$doc])* $check,)*
         }
 
         impl Check {
-            /// All of them.
+            /// All checks.
             pub const ALL: [Self; [$(Self::$check),*].len()] = [$(Self::$check),*];
         }
     };
 }
 
 checks! {
-    /// What was acknowledged is there.
+    /// Every acknowledged value is in the final rows.
     Lost,
-    /// Nothing is there twice.
+    /// No value appears twice.
     Twice,
-    /// Nothing is there that nobody wrote.
+    /// Every value was written by a client.
     Phantom,
-    /// Nothing is there whose writer was told that nothing had happened.
+    /// No write that was reported as failed took effect.
     Refused,
-    /// What was acknowledged is where it was said to be.
+    /// Each value has the row number that was acknowledged.
     Moved,
-    /// Every place has a row.
+    /// The final row numbers have no gaps.
     Hole,
-    /// Transactions that stay open are alone with what they read.
+    /// No write commits between an interactive transaction's read and its write.
     Overtaken,
-    /// Places follow the order in time.
+    /// Row numbers follow the real-time order of writes.
     Order,
     /// Positions fit the rows of their states.
     Count,
     /// Bookmarks sort as states do.
     Age,
-    /// One age has one content.
+    /// An epoch and a sequence number identify one state.
     Fork,
-    /// What was seen is there.
+    /// Every row that was read is in the final rows.
     Uncommitted,
-    /// What was seen has no gap.
+    /// Each read returns consecutive rows.
     Gap,
-    /// What was seen had been sent.
+    /// No read sees a row before its write was sent.
     Foreseen,
-    /// A read is not from before the state it asked for.
+    /// No read is older than its bookmark.
     Behind,
-    /// A read that asked for everything has what was acknowledged.
+    /// A read of the newest state sees all acknowledged writes.
     Stale,
-    /// A read that asked for everything has what was shown.
+    /// A linearizable read sees all that earlier reads saw.
     Backwards,
     /// See [`Guarantee::ReadYourWrites`].
     ReadYourWrites,
@@ -63,7 +63,7 @@ checks! {
 }
 
 impl Violation {
-    /// The check that finds it.
+    /// The check that detects this violation.
     pub fn check(&self) -> Check {
         match self {
             Self::Lost { .. } => Check::Lost,

@@ -6,10 +6,10 @@ use super::tests::{at, read, sound, state, told, told_state, write};
 use super::*;
 use crate::{History, Read};
 
-/// A history, and the rows in the end.
+/// A history and its final rows.
 pub(crate) type Sample = (History, Vec<Entry>);
 
-/// What is wrong with it only `check` finds. A match over all of them: a new check needs its sample.
+/// Returns a history that violates only `check`. The exhaustive match forces each new check to have a sample.
 pub(crate) fn sample(check: Check) -> Sample {
     let (mut history, mut rows) = sound();
     let row = |place, value| Entry { place, value };
@@ -74,7 +74,7 @@ pub(crate) fn sample(check: Check) -> Sample {
     (history, rows)
 }
 
-/// Whatever check is taken out, what is wrong with a sample goes unnoticed.
+/// No check is redundant: without it, its sample's violation goes undetected.
 #[test]
 fn no_check_can_be_left_out() {
     for check in Check::ALL {

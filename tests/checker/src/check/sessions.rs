@@ -1,7 +1,7 @@
 //! The four guarantees of a session, each on its own.
 //!
-//! A session may have several requests on their way at once. What it can rely on when it sends one is what was
-//! answered before: by those answers it had come so far, in positions and in rows, and the request must go as far.
+//! A session may have several requests in flight. Each must reach the highest position and row number of the responses that arrived
+//! before it was sent.
 //!
 //! ```text
 //!                       then a read, at least    then a write, beyond
@@ -9,9 +9,8 @@
 //! what it has read      monotonic reads          writes follow reads
 //! ```
 //!
-//! A write that was acknowledged counts as written. One whose outcome the session does not know may take effect
-//! at any time, so nothing can be asked of what comes after it; but when it does take effect, that is after what
-//! came before.
+//! A write that was acknowledged counts as written. One whose outcome the session does not know may take effect at any time, so it
+//! does not constrain later requests. If it does take effect, it must follow the earlier ones.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
@@ -36,7 +35,7 @@ pub enum Guarantee {
 }
 
 impl Guarantee {
-    /// As the field calls it.
+    /// The standard name of the guarantee.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ReadYourWrites => "read your writes",
@@ -53,17 +52,17 @@ impl fmt::Display for Guarantee {
     }
 }
 
-/// How far something went, by what is known of it.
+/// The state that a request read or wrote, as a position and a row number. Either may be unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Reach {
     /// The state.
     pub position: Option<Position>,
-    /// The last row.
+    /// The highest row number.
     pub place: Option<u64>,
 }
 
 impl Reach {
-    /// Takes in what another went further.
+    /// Raises each field to that of `other`, if that is newer.
     fn extend(&mut self, other: &Self) {
         self.place = self.place.max(other.place);
         if let Some(position) = other.position
@@ -73,7 +72,7 @@ impl Reach {
         }
     }
 
-    /// Whether either measure that both have puts this before `other`, or at it where it must be beyond.
+    /// Whether `self` is before `other` by position or by row number. With `beyond`, being equal also falls short.
     fn falls_short(&self, other: &Self, beyond: bool) -> bool {
         let position = self.position.zip(other.position);
         let position = position.map(|(own, other)| own.age(&other));
@@ -106,12 +105,12 @@ struct Session {
 
 struct Request {
     invoked: Moment,
-    /// When the session knew. `None` if it never did.
+    /// When the successful response arrived. `None` if none did.
     known: Option<Moment>,
     reach: Reach,
 }
 
-/// Every breach of a session's guarantees, if `rows` is what is there in the end, by place.
+/// Returns all violations of session guarantees. `rows` is the final table, ordered by row number.
 pub fn broken_guarantees(history: &History, rows: &[Entry]) -> Vec<Violation> {
     let mut found = Vec::new();
     for (number, session) in sessions(history, rows) {
@@ -187,7 +186,7 @@ fn sessions(history: &History, rows: &[Entry]) -> BTreeMap<u32, Session> {
     sessions
 }
 
-/// How far a session knew to have come by each moment of an answer.
+/// The newest state that a session had seen at the time of each response.
 struct Known(Vec<(Moment, Reach)>);
 
 impl Known {

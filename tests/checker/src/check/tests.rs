@@ -14,7 +14,7 @@ pub(crate) fn at(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// The state with so many rows.
+/// The position of the state that has `rows` rows.
 pub(crate) fn state(rows: u64) -> Position {
     Position {
         epoch: Epoch(1),
@@ -32,7 +32,7 @@ pub(crate) fn told(place: u64) -> Fate {
     })
 }
 
-/// Sent and answered at these moments.
+/// A write that was sent at `from` and returned at `to`, in milliseconds.
 pub(crate) fn write(value: u64, from: u64, to: u64, fate: Fate) -> Write {
     Write {
         value,
@@ -93,7 +93,7 @@ pub(crate) fn sound() -> (History, Vec<Entry>) {
     (history, rows)
 }
 
-/// What is found when this is done to a sound history.
+/// Applies `spoil` to a valid history, and returns the violations that the checker finds.
 fn found(spoil: impl FnOnce(&mut History, &mut Vec<Entry>)) -> Vec<Violation> {
     let (mut history, mut rows) = sound();
     spoil(&mut history, &mut rows);
@@ -188,7 +188,7 @@ fn write_placed_before_one_that_it_followed_is_found() {
         history.reads.clear();
         history.writes[0].invoked = at(7);
     });
-    // One per write is enough: the earliest answer among those placed after it.
+    // One violation is reported per write: against the earliest acknowledged write that is ordered after it.
     let (earlier, later) = (20, 10);
     assert_eq!(found, [Violation::Order { earlier, later }]);
 }
@@ -376,7 +376,7 @@ fn strong_read_without_an_acknowledged_write_is_found() {
     assert_eq!(found, [violation]);
 }
 
-/// What a session with number 5 had, and what it got after that.
+/// A violation of `guarantee` by session 5, which observed `from` and then `to`.
 fn broken(guarantee: Guarantee, from: Reach, to: Reach) -> Violation {
     let session = 5;
     Violation::Session {
@@ -387,7 +387,7 @@ fn broken(guarantee: Guarantee, from: Reach, to: Reach) -> Violation {
     }
 }
 
-/// The state with so many rows, reached in both measures.
+/// The state that has `rows` rows, both as a position and as a row number.
 fn reach(rows: u64) -> Reach {
     Reach {
         position: Some(state(rows)),
@@ -395,7 +395,7 @@ fn reach(rows: u64) -> Reach {
     }
 }
 
-/// The answer to a write whose place is not told, after which the state has so many rows.
+/// An acknowledgement without a row number, whose position is that of the state with `rows` rows.
 pub(crate) fn told_state(rows: u64) -> Fate {
     let Fate::Committed(told) = told(rows) else {
         unreachable!("an acknowledgement")
@@ -457,7 +457,7 @@ fn session_that_reads_less_than_before_is_found() {
 
 #[test]
 fn session_whose_writes_change_their_order_is_found() {
-    // By the states that it is told of.
+    // Detected from the positions in the responses.
     let states = found(|history, _| {
         history.writes[0].session = Some(5);
         history.writes[0].fate = told_state(3);
@@ -468,9 +468,9 @@ fn session_whose_writes_change_their_order_is_found() {
         ..reach(3)
     };
     let guarantee = Guarantee::MonotonicWrites;
-    // The first alone is what the session relies on, and it is told of a state beyond the second.
+    // The session relies only on the first write, whose response has a position beyond the second's.
     assert_eq!(states, [broken(guarantee, first, reach(2))]);
-    // By the places in the end, which is out of order for everybody: one that is in doubt came first.
+    // Detected from the final row order, which is also wrong globally: a write with an unknown outcome came first.
     let places = found(|history, _| {
         history.writes[2].session = Some(5);
         history.writes[3].session = Some(5); // refused: not there
@@ -492,7 +492,7 @@ fn session_whose_writes_change_their_order_is_found() {
 
 #[test]
 fn session_whose_write_precedes_what_it_has_read_is_found() {
-    // By the states that it is told of.
+    // Detected from the positions in the responses.
     let states = found(|history, rows| {
         history.reads[4].session = Some(5); // 4 rows, from 7 to 8
         rows.push(Entry {
@@ -510,8 +510,8 @@ fn session_whose_write_precedes_what_it_has_read_is_found() {
         ..reach(4)
     };
     assert_eq!(states, [broken(guarantee, reach(4), to)]);
-    // By the places in the end. The row that it has read is of somebody who was never answered, so the
-    // order in time says nothing.
+    // Detected from the final row order. The row that the session read comes from an unacknowledged write, so real-time order does
+    // not reveal the violation.
     let places = found(|history, _| {
         history.reads[4].session = Some(5);
         history.writes[2].session = Some(5);

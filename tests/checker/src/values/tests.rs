@@ -8,7 +8,7 @@ use crate::check::tests::{at, read, sound, told, write};
 fn found(spoil: impl FnOnce(&mut History, &mut Vec<Entry>)) -> Vec<Contradiction> {
     let (mut history, mut rows) = sound();
     spoil(&mut history, &mut rows);
-    // Nothing that is told in places or positions is of use to it.
+    // Falsify the reported row numbers and positions, which this checker must not use.
     for write in &mut history.writes {
         if let Fate::Committed(told) = &mut write.fate {
             told.place = told.place.map(|place| 1000 - place);

@@ -23,7 +23,7 @@ pub(crate) struct Stream {
     database: Database,
     baton: Json,
     socket: Option<Socket>,
-    /// What the node said after the last step.
+    /// The autocommit flag that the node reported after the last step.
     pub(super) is_autocommit: Option<bool>,
 }
 

@@ -29,8 +29,8 @@ pub(super) async fn run(database: &Database, statements: &[Statement]) -> anyhow
 
 /// Joins the steps of a program into files.
 ///
-/// A rehearsal on libSQL finds the steps that fail. In a survey each of them gets a file of its own, as does each step
-/// that the table of differences names. Otherwise the first one ends an extra file, which must leave no trace. Queries
+/// A dry run on libSQL finds the steps that fail. If the steps are independent (`is_survey`), each of them gets a file of its own, as
+/// does each step that the table of differences names. Otherwise the first one ends an extra file, which must leave no trace. Queries
 /// store their rows in tables, so that the final content has them.
 pub(super) fn files(program: &Program, table: &Table) -> anyhow::Result<Vec<Step>> {
     let mut rehearsal = Oracle::new()?;

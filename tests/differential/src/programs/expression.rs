@@ -1,4 +1,4 @@
-//! Expressions of a wanted class over given columns.
+//! Generates random SQL expressions of a given type over given columns.
 
 use fastrand::Rng;
 
@@ -16,7 +16,7 @@ pub(super) enum Class {
 /// A column that expressions may use.
 #[derive(Clone, Debug)]
 pub(super) struct Column {
-    /// As it is written, with its table where there are several.
+    /// The name as written in SQL, qualified if the query has several tables.
     pub(super) name: String,
     pub(super) class: Class,
     /// Whether equal values look the same: neither 1 and 1.0, nor 'a' and 'A'.
@@ -52,7 +52,7 @@ pub(super) fn value(rng: &mut Rng, class: Class) -> String {
     }
 }
 
-/// An expression of a class, with functions and operators up to `depth` within each other.
+/// Generates an expression of type `class`, nested at most `depth` levels.
 pub(super) fn expression(rng: &mut Rng, columns: &[Column], class: Class, depth: u8) -> String {
     let fitting: Vec<&Column> = columns
         .iter()
@@ -125,7 +125,7 @@ pub(super) fn expression(rng: &mut Rng, columns: &[Column], class: Class, depth:
     }
 }
 
-/// What is true, false or NULL.
+/// Generates a condition, which may be true, false or NULL.
 pub(super) fn condition(rng: &mut Rng, columns: &[Column], depth: u8) -> String {
     let class = [Class::Integer, Class::Real, Class::Text, Class::Any][rng.usize(..4)];
     let mut of = |class| expression(rng, columns, class, depth.min(1));

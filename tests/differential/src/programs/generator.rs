@@ -5,29 +5,29 @@ use fastrand::Rng;
 use super::expression::{Class, Column, condition, expression, one, value};
 use crate::program::{Statement, Step};
 
-/// A table that was made, as far as statements need to know.
+/// The schema of a generated table.
 #[derive(Clone)]
 struct Table {
     name: String,
-    /// Its key and what else it has. The key comes first.
+    /// All columns, the key first.
     columns: Vec<Column>,
-    /// How the key's values look.
+    /// The type of the key's values.
     key: Class,
-    /// Columns that nobody may write.
+    /// The number of generated columns, which cannot be written.
     generated: usize,
 }
 
-/// Makes statements up.
+/// Generates random statements.
 pub(super) struct Generator {
     rng: Rng,
     tables: Vec<Table>,
-    /// What is made before anything else.
+    /// Setup statements that run before any further random ones.
     pending: Vec<String>,
-    /// For names that are used once.
+    /// A counter for unique names.
     number: usize,
 }
 
-/// Tables of a world.
+/// The number of tables in a generated schema.
 const TABLES: usize = 3;
 /// The table that triggers count in.
 const COUNTER: &str = "counted";
@@ -180,7 +180,7 @@ impl Generator {
         {
             let parent = &parent.name;
             parts.push(format!("p INT REFERENCES {parent} ON DELETE CASCADE"));
-            // Before the generated one in name only: columns are named wherever they are written.
+            // Keep the generated column last in this list. The table's order may differ, as writes name their columns.
             let at = columns.len() - generated;
             columns.insert(
                 at,
@@ -378,7 +378,7 @@ impl Generator {
         if rng.bool() {
             return inner;
         }
-        // Every value decides, so that equal rows are the same.
+        // Sort by every value and its type, so that only identical rows tie.
         let order: Vec<String> = (0..count)
             .map(|number| format!("s{number} COLLATE BINARY, typeof(s{number})"))
             .collect();

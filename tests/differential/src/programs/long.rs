@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use crate::program::{Statement, Step, Value};
 
-/// How often a text runs in a repeated program. This is above the 500 tables that a guard allows one statement.
+/// How often each statement is repeated. This exceeds the engine's limit of 500 tables for one statement.
 const REPEATS: usize = 520;
 /// The texts that a repeated program has besides the first one.
 const MORE_TEXTS: usize = 2;

@@ -7,11 +7,11 @@ use fastrand::Rng;
 use super::other_client;
 use crate::program::{Statement, Step};
 
-/// This line has the other client write here.
+/// A script line that makes the other client write at that point.
 const OTHER_CLIENT: &str = "-- Another client writes.";
-/// A line that begins like this has the other client run the rest of it, and a write.
+/// A line prefix that makes the other client run the rest of the line, and a write.
 const OTHER_RUNS: &str = "-- Another client runs: ";
-/// This line keeps a script to the paths on which a client controls transactions itself.
+/// A line that restricts a script to the interfaces on which the client controls transactions.
 const NEEDS_STREAM: &str = "-- Only on streams.";
 
 /// One file.

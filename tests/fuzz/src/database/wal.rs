@@ -12,12 +12,12 @@ const FRAME_BYTES: usize = FRAME_HEADER_BYTES + PAGE_SIZE;
 const HEADER_SUMMED: usize = 24;
 const FRAME_SUMMED: usize = 8;
 
-/// Makes every checksum and the salt of every frame right.
+/// Corrects every checksum and the salt of every frame.
 pub(super) fn seal(wal: &mut [u8]) {
     let Some((header, frames)) = wal.split_at_mut_checked(HEADER_BYTES) else {
         return;
     };
-    // The lowest bit of the magic says in which order the words of what is summed are read.
+    // The lowest bit of the magic number gives the byte order of the checksummed words.
     let big = header[3] & 1 == 1;
     let mut sum = Sum { big, words: [0; 2] };
     sum.add(&header[..HEADER_SUMMED]);
@@ -31,7 +31,7 @@ pub(super) fn seal(wal: &mut [u8]) {
     }
 }
 
-/// Puts the committed pages of a sealed log over those of the file.
+/// Applies the committed pages of a WAL with valid checksums to `pages`.
 pub(super) fn lay_over(pages: &mut BTreeMap<u32, [u8; PAGE_SIZE]>, wal: &[u8]) {
     let Some((header, frames)) = wal.split_at_checked(HEADER_BYTES) else {
         return;

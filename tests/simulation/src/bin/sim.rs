@@ -74,7 +74,7 @@ fn main() -> anyhow::Result<ExitCode> {
     }
 }
 
-/// One seed, in this process.
+/// Runs one seed in this process.
 fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
@@ -95,7 +95,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         failovers: args.failovers,
     };
     let simulated = mad_turmoil::time::SimClocksGuard::init();
-    // A thread of its own: what the main thread has drawn by now depends on its surroundings.
+    // Use a fresh thread, for determinism: the main thread's random state depends on the environment.
     let running = std::thread::spawn(move || run(seed, &options));
     let outcome = running.join();
     drop(simulated);
@@ -177,7 +177,7 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(u8::from(total.violations > 0)))
 }
 
-/// What all runs came to.
+/// The totals of all runs.
 #[derive(Default)]
 struct Total {
     runs: u64,

@@ -16,16 +16,16 @@ use tidemark_protocol::{Bookmark, FailureKind, RequestId, headers};
 use crate::node::url;
 use crate::world::net::SimConnector;
 
-/// How long a node may take, if the client does not say.
+/// The default request deadline.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// How much longer a client waits for its answer.
+/// How long past the deadline a client waits for the response.
 const GRACE: Duration = Duration::from_secs(1);
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// Any account is as good as another.
+/// The path of D1's database API. The account name is arbitrary.
 const DATABASES: &str = "/client/v4/accounts/simulated/d1/database";
 
-/// How a node and SQLite say that a disk is broken or full. A client then knows as little as without an answer.
+/// Error texts for a broken or full disk. They leave the outcome unknown, like a lost response.
 const DISK_FAULTS: [&str; 5] = [
     "Input/output error",
     "no storage space",
@@ -34,10 +34,10 @@ const DISK_FAULTS: [&str; 5] = [
     "disk is full",
 ];
 
-/// How a leader says that it has refused work for a full disk.
+/// Error texts with which a leader rejects work because a disk is full.
 const NO_ROOM: [&str; 2] = ["full: the disk of voter", "full: the leader's history"];
 
-/// Asks nodes. Clones share connections.
+/// An HTTP client for the nodes. Clones share connections.
 #[derive(Clone, Debug)]
 pub(super) struct Api(HttpClient<Full<Bytes>>);
 
@@ -57,16 +57,16 @@ pub(super) struct Answer {
     pub(super) json: Value,
 }
 
-/// Why there is none.
+/// Why a request failed.
 #[derive(Debug)]
 pub(super) enum Refusal {
-    /// No connection came about.
+    /// No connection could be made.
     Nobody,
-    /// There was no answer, or half of one.
+    /// The response was lost or truncated.
     Silence,
-    /// The node says so.
+    /// The node returned an error.
     Failed(FailureKind, String),
-    /// An answer that none gives.
+    /// A response that no correct node sends.
     Strange(String),
 }
 
@@ -126,7 +126,7 @@ impl Api {
         let text = String::from_utf8_lossy(body);
         match kind {
             Some(FailureKind::Internal) if is_disk_fault(&text) => Err(Refusal::Silence),
-            // The leader has refused a write or a branch, which may be tried again when there is room.
+            // The leader has refused a write or a branch, which may be retried when disk space is free.
             Some(FailureKind::Sql) if NO_ROOM.iter().any(|it| text.contains(it)) => {
                 Err(Refusal::Failed(FailureKind::Unavailable, text.into_owned()))
             }
@@ -212,7 +212,7 @@ impl ApiRequest {
         )
     }
 
-    /// What a client of libSQL's sends.
+    /// A Hrana pipeline request, as libSQL's clients send.
     pub(super) fn pipeline(database: &str, body: Value) -> Self {
         Self::post(format!("/db/{database}/v3/pipeline"), body)
     }
@@ -248,7 +248,7 @@ impl ApiRequest {
         Self::patch(database, json!({ "read_replication": { "mode": mode } }))
     }
 
-    /// Deletes a database, or what lies below its path.
+    /// Deletes a database, or a resource under it, such as its move.
     pub(super) fn delete(path: &str) -> Self {
         Self {
             method: Method::DELETE,
@@ -303,7 +303,7 @@ impl ApiRequest {
         self
     }
 
-    /// In whole seconds.
+    /// Sets the deadline, which is sent in whole seconds.
     pub(super) fn within(self, deadline: Duration) -> Self {
         Self { deadline, ..self }
     }
@@ -340,7 +340,7 @@ impl Answer {
         text.parse().map_err(|error| format!("{text}: {error}"))
     }
 
-    /// The node that gave it.
+    /// The id of the node that responded.
     pub(super) fn node(&self) -> Result<String, String> {
         let served_by = self.header(headers::SERVED_BY)?;
         let node = served_by.rsplit('/').next();
@@ -352,7 +352,7 @@ impl Answer {
             .is_ok_and(|repeated| repeated == "true")
     }
 
-    /// The rows, each a place and a value.
+    /// The rows, each a row number and a value.
     pub(super) fn rows(&self) -> Result<Vec<Entry>, String> {
         let rows = self.json["result"][0]["results"].as_array();
         let rows = rows.ok_or_else(|| format!("no rows: {}", self.json))?;

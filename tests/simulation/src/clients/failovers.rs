@@ -1,4 +1,4 @@
-//! A client of a replica that writes while one leader after another is killed or hangs, and how long it waits.
+//! Measures how long writes through a replica stall while successive leaders are killed or hang.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl Table {
     /// Fails if a write fails, or waits too long for the next leader.
     pub(super) async fn time_the_failovers(&self, api: &Api) -> Result<(), String> {
         let (_, host) = self.layout.replicas().next().ok_or("there is no replica")?;
-        // The replica may not have heard of the database yet.
+        // Give the replica time to discover the new database.
         sleep(SILENCE_MAX).await;
         self.enter(Phase::Working);
         for value in (1_u64..).take_while(|_| self.phase() == Phase::Working) {

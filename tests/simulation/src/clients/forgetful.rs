@@ -11,16 +11,16 @@ use tokio::time::Instant;
 use super::api::{Api, ApiRequest};
 use super::{DATABASE, Table};
 
-/// What the manual says that the first of them costs a write. Each next one costs half of it, down to the least.
+/// The documented delay that the first abandoned transaction causes a write. It halves for each next one, down to `LEAST`.
 const FIRST: Duration = Duration::from_secs(5);
 const LEAST: Duration = Duration::from_millis(300);
-/// For the links between the nodes, and because it is looked ten times a second who keeps others waiting.
+/// Tolerance for network latency, and for the 100 ms interval of the check for blocking transactions.
 const SLACK: Duration = Duration::from_millis(700);
-/// More than all of them take together.
+/// The request deadline, longer than all the delays together.
 const PATIENCE: Duration = Duration::from_secs(115);
 
 impl Table {
-    /// An error if a write waits for longer than it is said to, or if anything is left of what was forgotten.
+    /// Fails if a write waits longer than documented, or if an abandoned transaction leaves a row.
     pub(super) async fn count_the_cost(
         &self,
         api: &Api,
@@ -39,7 +39,7 @@ impl Table {
                 let ask = ApiRequest::pipeline(DATABASE, json!({ "requests": requests }));
                 let answer = api.ask(&host, ask.within(PATIENCE)).await;
                 let answer = answer.map_err(|refusal| format!("{host}: {refusal:?}"))?;
-                // Who is not first need not tell.
+                // Only the first client's signal is needed, so a full channel is fine.
                 let _ = begun.try_send(());
                 let results = answer.json["results"].as_array();
                 let all_ok = |results: &Vec<Value>| results.iter().all(|one| one["type"] == "ok");

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::api::{Answer, Api, ApiRequest, Refusal};
 use super::{LOOK_EVERY, Table};
 
-/// A late retry is one of so many last operations.
+/// How many recent operations are kept as candidates for a late retry.
 const REMEMBERED: usize = 30;
 const TABLE: &str = "CREATE TABLE t(value INTEGER NOT NULL)";
 const VALUES: &str = "SELECT rowid AS place, value FROM t ORDER BY rowid";
@@ -37,23 +37,23 @@ struct Done {
     kind: Kind,
     request: ApiRequest,
     answer: Value,
-    /// The UUID that the database had then.
+    /// The database's UUID at the time of the operation.
     uuid: Option<String>,
 }
 
-/// What a database must be.
+/// The expected state of a database.
 #[derive(Clone, Debug)]
 struct Expected {
     uuid: String,
     values: Vec<u64>,
     is_replicated: bool,
-    /// The bookmark and the values after each write since it got its UUID.
+    /// The bookmark and the values after each write since the database got its UUID.
     states: Vec<(String, Vec<u64>)>,
 }
 
-/// Why the client gives up a name.
+/// Why the client stops using a database name.
 enum Stop {
-    /// An operation was refused for a good reason. An earlier try of it may still take effect.
+    /// An operation was legitimately rejected, but an earlier attempt may still take effect.
     Uncertain,
     Violation(String),
 }
@@ -69,7 +69,7 @@ struct Retrier<'a> {
     done: Vec<Done>,
 }
 
-/// What a client does with the database that only it uses.
+/// The workload of a client with a private database.
 #[derive(Clone, Copy)]
 pub(super) enum Work {
     LateRetries,
@@ -164,7 +164,7 @@ impl Retrier<'_> {
             }
             2 | 3 => {
                 self.table.monitor.expect_new_copies(&living.uuid);
-                // It ends as it began, because replicas must have all databases when the run ends.
+                // Turn replication back on afterwards, because replicas must have all databases when the run ends.
                 for is_replicated in [false, true] {
                     living.is_replicated = is_replicated;
                     let edit = ApiRequest::edit(&database, is_replicated);
@@ -288,7 +288,7 @@ impl Retrier<'_> {
         }
     }
 
-    /// Compares a database with what it must be. `None` means that it must not exist.
+    /// Compares a database with its expected state. `None` means that it must not exist.
     async fn check(&mut self, name: &str, expected: Option<&Expected>) -> Result<(), Stop> {
         let read = ApiRequest::query(name, VALUES).linearizable();
         let (rows, expected) = match (self.settle(&read).await?, expected) {
@@ -299,7 +299,7 @@ impl Retrier<'_> {
             }
             (Ok(answer), Some(expected)) => (answer.rows().map_err(Stop::Violation)?, expected),
         };
-        // Unlike a description, which any node may give from an old catalogue, only the leader answers an empty edit.
+        // Use an empty edit, which only the leader serves. Any node may serve a GET from a stale catalogue.
         let describe = ApiRequest::patch(name, json!({}));
         let info = self.settle(&describe).await?;
         let info = info.map_err(|(failure, text)| refused(&describe, failure, &text))?;
@@ -318,7 +318,7 @@ impl Retrier<'_> {
         )))
     }
 
-    /// Asks random nodes until one gives an answer that another try would not change.
+    /// Retries at random nodes until the request succeeds or fails with a non-retryable error.
     async fn settle(
         &mut self,
         request: &ApiRequest,
@@ -362,7 +362,7 @@ fn essence(kind: Kind, answer: &Answer) -> Value {
     let result = &answer.json["result"];
     match kind {
         Kind::Create | Kind::Edit | Kind::Delete => result.clone(),
-        // The answer that is kept may be from a moment earlier in the move.
+        // Compare only the cells: the stored response may show an earlier stage of the move.
         Kind::Move => json!([result["cell"], result["to_cell"]]),
         Kind::Write => json!(answer.bookmark().ok()),
         Kind::Restore => json!([result["bookmark"], result["previous_bookmark"]]),

@@ -29,39 +29,39 @@ use crate::layout::Layout;
 use crate::machines::Machines;
 use crate::monitor::{Monitor, agree};
 
-/// The database of a history.
+/// The database whose reads and writes are recorded and checked.
 const DATABASE: &str = "history";
 const TABLE: &str = "CREATE TABLE entries (place INTEGER PRIMARY KEY, value INTEGER NOT NULL)";
-/// Makes the database large enough for stored hashes.
+/// Makes the database large enough that nodes store its page hashes.
 const PADDING: &str = "; CREATE TABLE padding AS SELECT zeroblob(270000) AS bytes";
 const ALL: &str = "SELECT place, value FROM entries ORDER BY place";
-/// Writers, sessions and readers.
+/// The number of clients of each kind.
 const WRITERS: u32 = 4;
 const SESSIONS: u32 = 4;
 const READERS: u32 = 2;
 /// Clients whose transactions stay open between requests.
 const TRANSACTORS: u32 = 2;
-/// Time for a cluster to begin.
+/// The timeout for the cluster's startup.
 const BEGINNING_MAX: Duration = Duration::from_secs(60);
-/// Time in which a healed cluster has to make progress, end what clients wait for, and agree.
+/// The time in which a healed cluster must make progress, finish pending requests, and converge.
 const PROGRESS_MAX: Duration = Duration::from_secs(60);
-/// Writes and reads that are progress.
+/// How many writes, and how many reads, count as progress.
 const PROGRESS: usize = 10;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Most violations that are shown.
 const SHOWN_MAX: usize = 10;
 
-/// Where a run is.
+/// The phase of a run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub(crate) enum Phase {
-    /// The cluster begins.
+    /// The cluster is starting.
     Beginning,
     /// Clients work; faults may happen.
     Working,
-    /// All faults are undone; progress is demanded.
+    /// All faults are undone, and the cluster must make progress.
     Healed,
-    /// It is over.
+    /// The run has ended.
     Done,
 }
 
@@ -70,7 +70,7 @@ pub(crate) enum Phase {
 pub(crate) struct Table {
     pub(crate) layout: Layout,
     pub(crate) rest: Duration,
-    /// Clients that forget to commit. With any, nothing else is looked at, and nothing is broken.
+    /// The number of clients that never commit. If nonzero, only their effect is checked, and no faults are injected.
     pub(crate) forgetful: u32,
     /// Whether the only faults are those of leaders, and the only check is how long writes wait.
     pub(crate) failovers: bool,
@@ -78,7 +78,7 @@ pub(crate) struct Table {
     pub(crate) changes: bool,
     pub(crate) seed: u64,
     pub(crate) monitor: Arc<Monitor>,
-    /// Only a cluster of several cells has these.
+    /// The machines of the recovery scenario. Only set in a cluster of several cells.
     pub(crate) machines: Option<Machines>,
     pub(crate) phase: std::sync::atomic::AtomicU8,
     pub(crate) recorder: Recorder,
@@ -101,7 +101,7 @@ impl Table {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// All of it, from the first table to the verdict.
+    /// Runs the whole workload, from creating the table to checking the history.
     pub(crate) async fn run(self: Arc<Self>) {
         if let Err(violation) = Arc::clone(&self).conduct().await {
             self.monitor.violate(&violation);
@@ -218,7 +218,7 @@ impl Table {
         }
     }
 
-    /// Waits until all nodes agree and have verified their content, and holds the record against the rows.
+    /// Waits until all nodes agree and have verified their content, and checks the history against the final rows.
     async fn check_history(&self, api: &Api) -> Result<(), String> {
         let hosts = self.layout.hosts();
         until("agreement of all nodes", || {
@@ -266,7 +266,7 @@ impl Table {
     }
 }
 
-/// An error if the record contradicts what is there in the end.
+/// Fails if the history contradicts the final rows.
 fn sound(history: &History, rows: &[Entry]) -> Result<(), String> {
     let told = check(history, rows).into_iter().map(|one| one.to_string());
     let values = check_values(history, rows).into_iter();
@@ -300,7 +300,7 @@ async fn write(mut worker: Worker) {
     }
 }
 
-/// One transaction after another, some of which are forgotten.
+/// Runs one interactive transaction after another, and abandons some.
 async fn transact(mut worker: Worker) {
     while !worker.stopped() {
         worker.transact().await;
@@ -326,7 +326,7 @@ async fn converse(mut worker: Worker) {
     }
 }
 
-/// A reader outside sessions: takes what there is, or asks for everything.
+/// A reader without a session, which chooses a random freshness for each read.
 async fn read(mut worker: Worker) {
     while !worker.stopped() {
         let (start, asked) = match worker.random.u32(..4) {

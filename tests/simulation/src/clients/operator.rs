@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep};
 use super::api::{Api, ApiRequest, Refusal};
 use super::{DATABASE, LOOK_EVERY, PROGRESS_MAX, Table};
 
-/// So few names that cells often compete for one.
+/// Only a few database names, so that cells often compete for one.
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Makes a database large enough to push another one out of a replica's small budget.
+/// Makes a database large enough to evict another from a replica with a small disk budget.
 const FILL: &str = "CREATE TABLE IF NOT EXISTS t AS SELECT zeroblob(100000) AS bytes";
 
 impl Table {

@@ -40,7 +40,7 @@ struct Recovery<'a> {
     api: &'a Api,
     /// Sends requests with the cluster secret.
     client: Arc<Directory>,
-    /// The places in the ledger whose writes were acknowledged.
+    /// The keys of the ledger rows whose writes were acknowledged.
     acknowledged: Mutex<BTreeSet<u64>>,
     is_over: AtomicBool,
 }
@@ -109,7 +109,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Returns the places that a query of the ledger gives, unless a fault explains that there is no answer.
+    /// Returns the keys of the ledger rows that `sql` selects, or `None` after an error that a fault explains.
     async fn query(&self, host: &str, sql: &str) -> Result<Option<BTreeSet<u64>>, String> {
         match self.api.ask(host, ApiRequest::query(LEDGER, sql)).await {
             Ok(answer) => Ok(Some(answer.rows()?.iter().map(|it| it.place).collect())),
@@ -131,7 +131,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// Step 1.
+    /// Step 1: drains the cell under faults, and reopens it.
     async fn drain(&self, random: &mut fastrand::Rng) -> Result<(), String> {
         let cell = self.machines.cell();
         self.move_ledger(cell).await?;
@@ -159,7 +159,7 @@ impl Recovery<'_> {
         .await
     }
 
-    /// Step 2.
+    /// Step 2: checks that the voters refuse to serve from outdated disks.
     async fn start_on_old_disks(&self) -> Result<(), String> {
         self.move_ledger(self.machines.cell()).await?;
         self.stop_voters(Machines::copy_disks).await?;
@@ -172,7 +172,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Steps 3 and 4.
+    /// Steps 3 and 4: recovers the cell on the spare machine, and checks that its old voters refuse to serve.
     async fn replace(&self, random: &mut fastrand::Rng) -> Result<(), String> {
         let (cell, other) = (self.machines.cell(), self.other_cell());
         let ways = [(cell, cell), (cell, other), (other, cell)];
@@ -180,7 +180,7 @@ impl Recovery<'_> {
         self.move_ledger(cell).await?;
         self.move_ledger(from).await?;
         let begin = ApiRequest::move_to(LEDGER, to.0.into());
-        // The recovery must cope with a move at any step, and with none.
+        // Ignore the result: the recovery must cope with a move at any step, or with none.
         let _ = self.api.ask(&self.other_voter(), begin).await;
         sleep(Duration::from_millis(random.u64(..600))).await;
         self.stop_voters(Machines::recover).await?;
@@ -308,7 +308,7 @@ impl Recovery<'_> {
     }
 }
 
-/// Repeats a step until it succeeds, which it must in the time that a healed cluster has.
+/// Retries a step until it succeeds, for at most `PROGRESS_MAX`.
 async fn repeat<T>(what: &str, step: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
     let (late, mut last) = (Instant::now() + PROGRESS_MAX, "no try ended".to_owned());
     while let Ok(outcome) = tokio::time::timeout_at(late, step()).await {

@@ -21,7 +21,7 @@ pub(super) const WATCHED: &str = "watched";
 const CONSUMERS: usize = 2;
 /// The number of different keys.
 const PLACES: u64 = 30;
-/// A client that hears nothing for so long goes to another node.
+/// A client switches nodes after this long without a message.
 const PATIENCE: Duration = Duration::from_secs(8);
 
 type Rows = BTreeMap<u64, u64>;
@@ -32,11 +32,11 @@ pub(super) struct Watchers {
     seen: Mutex<Seen>,
 }
 
-/// Bookmarks are text here, whose order is that of their age.
+/// The observations of all clients. Bookmarks are kept as text, which sorts oldest first.
 #[derive(Default)]
 struct Seen {
     states: BTreeMap<String, Rows>,
-    /// The rows from the first state to just before the second, as a consumer had them.
+    /// `(from, to, rows)`: a consumer saw these rows unchanged from bookmark `from` until just before `to`.
     unchanged: Vec<(String, String, Rows)>,
     /// The changes that lead from one cursor to another.
     events: BTreeMap<(String, String), Value>,
@@ -46,12 +46,12 @@ struct Seen {
     resumed_inside: usize,
 }
 
-/// A copy made of events alone.
+/// A copy of the table, built only from change events.
 #[derive(Default)]
 struct Consumer {
     cursor: Option<String>,
     rows: Rows,
-    /// The last whole state.
+    /// The bookmark and rows after the last complete transaction.
     whole: Option<(String, Rows)>,
 }
 
@@ -76,7 +76,7 @@ impl Watchers {
         watchers
     }
 
-    /// Fails if a consumer passed over a state with other rows. Call it when all clients have ended.
+    /// Fails if a consumer skipped a state with different rows. Call it when all clients have ended.
     pub(super) fn check(&self) -> Result<(), String> {
         let seen = self.seen();
         for (from, to, rows) in &seen.unchanged {
@@ -293,7 +293,7 @@ impl Watchers {
         Ok(())
     }
 
-    /// The history may be out of reach, or have a gap.
+    /// Sends a request for a past state. Errors are tolerated, because the history may be unreachable or have a gap.
     async fn ask_past(&self, random: &mut Rng, request: ApiRequest) -> Option<Value> {
         let what = request.to_string();
         let answer = self.api.ask(&self.any_host(random), request).await;
@@ -312,7 +312,7 @@ impl Watchers {
         }
     }
 
-    /// Accepts what a fault explains.
+    /// Logs an error that a fault explains, and reports any other as a violation.
     fn excuse(&self, host: &str, refusal: &Refusal) {
         let what = format!("a watcher at {host}: {refusal:?}");
         match refusal {

@@ -12,15 +12,15 @@ use super::api::{Answer, Api, ApiRequest, Refusal};
 use super::{DATABASE, Table};
 
 const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";
-/// Rows that a read looks at.
+/// The query of every read.
 const NEWEST: &str = "SELECT place, value FROM entries ORDER BY place DESC LIMIT 8";
-/// What a read with a bound on staleness may miss.
+/// The staleness bound of bounded reads.
 const STALENESS_MAX: Duration = Duration::from_millis(500);
-/// Values per client: each has its own.
+/// The size of each client's private range of values.
 const VALUES_MAX: u64 = 1_000_000;
 /// Chance that a write's answer is lost, so that many retries cross a move.
 const ANSWER_LOST: f64 = 0.2;
-/// Chance that a write in doubt is given up.
+/// Chance that a write with an unknown outcome is not retried.
 const GIVE_UP: f64 = 0.25;
 
 /// One client, of whatever kind.
@@ -65,8 +65,7 @@ impl Worker {
         self.hosts[at].clone()
     }
 
-    /// Writes a new value until its fate is known or it is given up. Returns the state after it, if it is known to
-    /// count.
+    /// Writes a new value, retrying until the outcome is known or the client gives up. Returns the bookmark if acknowledged.
     pub(super) async fn write(&mut self, session: Option<&str>) -> Option<Bookmark> {
         let value = self.next_value();
         let uuid = uuid::Builder::from_random_bytes(self.random.u128(..).to_be_bytes());
@@ -116,7 +115,7 @@ impl Worker {
         reached
     }
 
-    /// Reads once at some node, `asked` being what `start` asks for. Returns the state that was read.
+    /// Reads once at a random node, and returns the bookmark. `asked` is the freshness that `start` requests.
     pub(super) async fn read(
         &mut self,
         start: Option<&str>,
@@ -129,7 +128,7 @@ impl Worker {
         let ask = match start {
             Some("linearizable") => ask.linearizable(),
             Some("bounded") => {
-                // It must show what a plain read would, had that begun so much earlier.
+                // Check it like a plain read that was sent `STALENESS_MAX` earlier.
                 invoked = invoked.saturating_sub(STALENESS_MAX);
                 ask.no_staler_than(STALENESS_MAX)
             }
@@ -161,7 +160,7 @@ impl Worker {
             .ok()
     }
 
-    /// Makes a transaction of several requests, each at some node.
+    /// Runs an interactive transaction, sending each request to a random node.
     pub(super) async fn transact(&mut self) {
         let value = self.next_value();
         let plan = Plan::any(|bound| self.random.usize(..bound));
@@ -211,7 +210,7 @@ impl Worker {
         value
     }
 
-    /// Takes note of a failure. One that no fault explains is a violation.
+    /// Records a failure, and returns whether the request may have taken effect. A failure that no fault explains is a violation.
     fn may_have_happened(&self, host: &str, what: &str, refusal: &Refusal) -> bool {
         let (kind, may_have_happened) = match refusal {
             Refusal::Nobody => ("nobody", false),

@@ -21,7 +21,7 @@ pub(super) struct Owners {
     cells: BTreeMap<DatabaseId, CellId>,
     /// How often a database was seen in another cell than before.
     pub(super) moves: u64,
-    /// What each cell's leader last said about the registry.
+    /// The registry state that each cell's leader last reported.
     pub(super) names: BTreeMap<CellId, Names>,
 }
 
@@ -48,7 +48,7 @@ impl Owners {
         Ok(())
     }
 
-    /// Fails unless the registry equals the catalogues, the home has heard everything, and no move has left a copy.
+    /// Fails unless the registry equals the catalogues, all outboxes to the home cell are empty, and no move has left a copy.
     pub(super) fn check_at_rest(&self, last: &Statuses, cells: u64) -> Result<(), String> {
         let row = |(cell, it): (_, &DatabaseStatus)| (it.name.clone(), it.uuid, cell);
         let mut listed: Vec<_> = owned(last).into_iter().map(row).collect();

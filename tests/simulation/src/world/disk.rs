@@ -1,8 +1,8 @@
 //! A node's disk: how long a flush takes, and when it fills or fails.
 //!
-//! Files are real, and in memory if the machine has such a file system. Each change is also told to [`Durable`].
+//! Files are real, and in memory if the machine has such a file system. Each change is also recorded in [`Durable`].
 //!
-//! Three sabotage points lie here. Each makes one kind of sync do nothing, as if the product lacked that call.
+//! This module has three sabotage points (deliberate bugs). Each makes one kind of sync do nothing, as if the product lacked that call.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -19,7 +19,7 @@ use super::durable::{Change, Durable, Id};
 
 /// The error of a broken disk. All Unix systems give it this number.
 const EIO: i32 = 5;
-/// The size of every disk. The machine's own must not count.
+/// The size of every disk, fixed so that runs do not depend on the real machine.
 const DISK_BYTES: u64 = 1 << 40;
 
 /// How well the disk of one node works now.
@@ -29,13 +29,13 @@ pub(crate) struct Health {
     pub(crate) flush_max: Duration,
     /// What goes wrong, and how many more changes succeed before it does.
     pub(crate) trouble: Option<(Trouble, u32)>,
-    /// The disk has refused a change in this life of the node, which therefore may stop.
+    /// Whether the disk has failed a write since the node started. The node is then allowed to exit.
     pub(crate) has_refused: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Trouble {
-    /// Nothing can be made or grow.
+    /// Creating or growing a file fails.
     Full,
     /// Nothing can be changed or synced.
     Broken,
@@ -45,7 +45,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The disk in one life of a node.
+/// A node's disk, from one start to the next crash.
 #[derive(Clone)]
 pub(crate) struct SimDisk(pub(crate) Arc<Life>);
 
@@ -53,10 +53,10 @@ pub(crate) struct SimDisk(pub(crate) Arc<Life>);
 pub(crate) struct Life {
     /// The node's folder.
     pub(crate) root: PathBuf,
-    /// It is taken away when the node crashes.
+    /// Tracks which changes are synced. `None` after the node has crashed.
     pub(crate) durable: Mutex<Option<Durable>>,
     pub(crate) health: Arc<Mutex<Health>>,
-    /// What times the flushes of a voter's log.
+    /// The runtime and random generator that delay a voter's log flushes.
     pub(crate) flushes: Option<(Handle, Mutex<fastrand::Rng>)>,
 }
 
@@ -106,7 +106,7 @@ impl Disk for SimDisk {
             life.admit(is_new)?;
         }
         let file = SystemDisk.open(path, mode)?;
-        // A node may sync the folder that holds its own.
+        // Paths outside the node's folder are not tracked: a node may open the parent to sync it.
         let Ok(inside) = path.strip_prefix(&life.root) else {
             return Ok(file);
         };
@@ -145,7 +145,7 @@ impl Disk for SimDisk {
         Ok(made)
     }
 
-    /// The order of the machine's file system must not count.
+    /// Sorted, so that runs do not depend on the real file system's order.
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         let mut paths = SystemDisk.list(directory)?;
         paths.sort_unstable();
@@ -229,7 +229,7 @@ impl SlowDisk for SimDisk {
         };
         let wait = lock(&self.0.health).flush_max.mul_f64(part);
         runtime.spawn(async move {
-            // In a crash meanwhile everything is there, or nothing, and nobody was told either way.
+            // Flush before or after the delay, so that a crash during it leaves the unacknowledged data either durable or not.
             if is_early {
                 let tell = flush();
                 sleep(wait).await;
@@ -282,7 +282,7 @@ impl OpenFile for SimFile {
     }
 
     fn set_len(&self, size: u64) -> io::Result<()> {
-        // A thread outside the simulation shrinks removed files, and must not decide when the disk fails.
+        // Skip unlinked files: a thread outside the simulation truncates them, and must not affect when the disk fails.
         if self.metadata()?.links > 0 {
             self.life.admit(false)?;
             (self.life).note(|durable| durable.change(self.id, Change::Resize(in_memory(size))));

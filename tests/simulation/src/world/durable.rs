@@ -1,7 +1,7 @@
-//! Knows what of a node's folder is durable, and so what a power failure leaves of it.
+//! Tracks which parts of a node's folder are durable, to simulate a power failure.
 //!
-//! Nothing is promised but this: a sync of a file keeps its content, a sync of a folder keeps its names, a sector is written
-//! whole, and a rename happens whole. Changes of names reach the disk in their order, unless a sync lets some overtake.
+//! The only guarantees: syncing a file persists its content, syncing a folder persists its entries, and sector writes and renames are
+//! atomic. Directory changes reach the disk in order, unless a sync persists some early.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -17,7 +17,7 @@ const ROOT: Id = 0;
 #[derive(Debug, Default)]
 pub(crate) struct Durable {
     entries: Vec<Entry>,
-    /// The changes of names that are not synced, oldest first. Each happens whole or not at all.
+    /// The unsynced directory operations, oldest first. Each is atomic.
     unsynced: Vec<Vec<Naming>>,
 }
 
@@ -32,7 +32,7 @@ struct Entry {
     unsynced: Vec<Change>,
 }
 
-/// A name in a folder begins to mean something else, or nothing.
+/// A directory entry is created, replaced or removed.
 #[derive(Debug)]
 struct Naming {
     folder: Id,
@@ -83,7 +83,7 @@ impl Durable {
         path.iter().try_fold(ROOT, step)
     }
 
-    /// Notes a file or a folder, unless it is known.
+    /// Registers a file or a folder, unless it is tracked already.
     pub(crate) fn create(&mut self, path: &Path, is_folder: bool) -> Id {
         self.find(path).unwrap_or_else(|| {
             let id = self.add(is_folder);
@@ -92,7 +92,7 @@ impl Durable {
         })
     }
 
-    /// Notes that these paths get new meanings at once.
+    /// Records an atomic change of directory entries. `None` removes a path.
     pub(crate) fn name(&mut self, paths: &[(&Path, Option<Id>)]) {
         let naming = |&(path, means): &(&Path, Option<Id>)| {
             let (folder, name) = (self.find(path.parent()?)?, path.file_name()?.to_owned());
@@ -119,7 +119,7 @@ impl Durable {
         if !entry.is_folder {
             return entry.keep(|_| usize::MAX, usize::MAX);
         }
-        // A rename takes the earlier changes of its other folder along.
+        // Persisting a rename across folders also persists the other folder's earlier changes.
         let (mut folders, mut synced) = (BTreeSet::from([id]), Vec::new());
         for at in (0..self.unsynced.len()).rev() {
             let touched = self.unsynced[at].iter().map(|naming| naming.folder);
@@ -157,7 +157,7 @@ impl Durable {
             }
             return Ok(());
         }
-        // In a torn file, each sector has reached the disk at a time of its own.
+        // In a torn file, each sector persists a different prefix of the writes.
         let (all, mut random) = (entry.unsynced.len(), random.fork());
         let (kept, is_torn) = (some_of(all, &mut random), random.bool());
         let mut sectors = BTreeMap::new();
@@ -176,8 +176,8 @@ fn some_of(all: usize, random: &mut fastrand::Rng) -> usize {
 }
 
 impl Entry {
-    /// Makes the first changes durable, and forgets the others. `of_sector` says how many count for a sector, and `of_size`
-    /// how many count if they resize the file.
+    /// Persists a prefix of the unsynced changes, and discards the rest. `of_sector` gives the prefix length for writes to a sector,
+    /// and `of_size` for resizes.
     fn keep(&mut self, mut of_sector: impl FnMut(usize) -> usize, of_size: usize) {
         for (number, change) in std::mem::take(&mut self.unsynced).into_iter().enumerate() {
             match change {

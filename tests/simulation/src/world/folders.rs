@@ -12,14 +12,14 @@ use tokio::runtime::Handle;
 use super::disk::{Health, Life, SimDisk, lock};
 use super::durable::Durable;
 
-/// How a life of a node ends.
+/// How a node's process ends.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// It has stopped, and all that it wrote has reached the disk.
+    /// A clean shutdown: all writes have reached the disk.
     Stop,
-    /// The process is killed. What it has not synced stays, but the next power failure may still take it.
+    /// The process is killed. Unsynced writes survive, but the next power failure may still lose them.
     Kill,
-    /// The machine loses its power. This decides what is left of all that is not synced.
+    /// The machine loses power. The generator decides which unsynced writes survive.
     Power(fastrand::Rng),
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Folders {
     root: PathBuf,
     lives: u32,
     life: Option<Arc<Life>>,
-    /// What a killed process has left.
+    /// The sync state that a killed process left, carried over to the next start.
     durable: Option<Durable>,
 }
 
@@ -47,7 +47,7 @@ impl Folders {
         self.root.join(self.lives.to_string())
     }
 
-    /// Returns the disk for a life that begins. A voter passes what times its flushes.
+    /// Returns the disk for a starting node. A voter passes the generator for its flush delays.
     pub(crate) fn begin(
         &mut self,
         health: &Arc<Mutex<Health>>,
@@ -68,7 +68,7 @@ impl Folders {
         Ok(SimDisk(Arc::clone(self.life.insert(Arc::new(life)))))
     }
 
-    /// Ends a life. The next one begins in a new folder.
+    /// Ends the node's process, and writes the surviving files to a new folder for the next start.
     pub(crate) fn crash(&mut self, end: End) -> io::Result<()> {
         let before = self.now();
         self.lives += 1;
@@ -83,7 +83,7 @@ impl Folders {
         copy(&before, &self.now())
     }
 
-    /// Removes what the former life has left behind, which is taken down.
+    /// Removes the folder from before the crash, once the old node has been dropped.
     pub(crate) fn forget_former(&self) -> io::Result<()> {
         let Some(former) = self.lives.checked_sub(1) else {
             return Ok(());
@@ -109,7 +109,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
             copy(&entry.path(), &target)?;
         } else {
             std::fs::copy(entry.path(), &target)?;
-            // Stored hashes count only for a file that has kept its time.
+            // Keep the modification time: stored page hashes are valid only while it is unchanged.
             std::fs::File::open(target)?.set_modified(entry.metadata()?.modified()?)?;
         }
     }

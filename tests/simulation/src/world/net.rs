@@ -50,7 +50,7 @@ impl Connector for SimConnector {
     }
 }
 
-/// Ends at its limit, unless the fault is undone first.
+/// A reader that returns EOF at its byte limit, unless the fault is undone first.
 struct Breaking(Take<OwnedReadHalf>, SimConnector);
 
 impl AsyncRead for Breaking {
@@ -66,11 +66,11 @@ impl AsyncRead for Breaking {
     }
 }
 
-/// Takes simulated connections.
+/// Accepts simulated connections.
 pub(crate) struct SimListener(TcpListener);
 
 impl SimListener {
-    /// On the host that runs the caller.
+    /// Listens on the current simulated host.
     pub(crate) async fn bind() -> io::Result<Self> {
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT));
         TcpListener::bind(any).await.map(Self)

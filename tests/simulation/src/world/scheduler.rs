@@ -22,11 +22,11 @@ use tokio::time::sleep;
 type Job = Box<dyn FnOnce() + Send>;
 
 thread_local! {
-    /// The worker that this thread is.
+    /// The current thread's worker.
     static WORKER: RefCell<Option<Arc<Worker>>> = const { RefCell::new(None) };
 }
 
-/// Unwinds a job whose node is gone. It is not a failure.
+/// The panic payload that unwinds a job of a crashed node. It is not a test failure.
 struct Abandoned;
 
 /// The idle workers of a simulation, and those whose node has crashed.
@@ -41,25 +41,25 @@ pub(crate) struct Scheduler {
 struct Worker {
     control: Mutex<Control>,
     changed: Condvar,
-    /// Has the task that brought its job look again.
+    /// Wakes the task that submitted the current job.
     waker: Mutex<Waker>,
 }
 
-/// Who has control, and what for.
+/// Whether the simulation or the worker has control, and why.
 #[derive(Default)]
 enum Control {
-    /// The simulation; the worker has nothing to do.
+    /// The worker is idle. The simulation has control.
     #[default]
     Rest,
-    /// The worker, to begin this.
+    /// The worker must start this job.
     Begin(Job, Handle),
-    /// The worker, to look whether what it waits for is there.
+    /// The worker must poll its pending future again.
     GoOn,
-    /// The worker, at work.
+    /// The worker is running a job.
     Working,
-    /// The simulation, until what the worker waits for may be there.
+    /// The job waits for a future. The simulation has control.
     Waiting,
-    /// The worker, whose node is gone.
+    /// The worker must end its job, because the node has crashed.
     Leave,
 }
 
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Control {
 }
 
 impl Scheduler {
-    /// Lets jobs whose node crashed while they waited come to their end.
+    /// Finishes or unwinds the jobs that were waiting when their node crashed.
     pub(crate) fn settle(&self) {
         loop {
             let abandoned = std::mem::take(&mut *lock(&self.abandoned));
@@ -99,14 +99,14 @@ impl Scheduler {
             let worker = Arc::clone(&worker);
             move || worker.work()
         });
-        // It ends with the process, and is at rest before.
+        // Detach the thread. It idles between jobs, and ends with the process.
         drop(spawned.expect("a thread"));
         worker
     }
 }
 
 impl Worker {
-    /// Gives control to the worker; returns when it is back: true if the worker waits for something.
+    /// Hands control to the worker, and blocks until it yields. Returns whether the job is still waiting for a future.
     fn give(&self, what: Control) -> bool {
         let mut control = lock(&self.control);
         *control = what;
@@ -118,7 +118,7 @@ impl Worker {
         matches!(*control, Control::Waiting)
     }
 
-    /// Gives control back; returns what the next one is for.
+    /// Yields control to the simulation, and blocks until the next command, which it returns.
     fn give_back(&self, what: Control) -> Control {
         let mut control = lock(&self.control);
         *control = what;
@@ -167,11 +167,11 @@ impl Worker {
     }
 }
 
-/// A job on its way, as a task of its node's runtime.
+/// A task on a node's runtime that drives one job.
 struct JobTask {
     scheduler: Arc<Scheduler>,
     job: Option<(Job, Handle)>,
-    /// At work, while it waits for something.
+    /// The job's worker, while the job waits for a future.
     worker: Option<Arc<Worker>>,
 }
 
@@ -202,7 +202,7 @@ impl Drop for JobTask {
     }
 }
 
-/// The threads of one life of a node.
+/// The simulated thread pool of one node process.
 pub(crate) struct SimThreads {
     scheduler: Arc<Scheduler>,
     runtime: Handle,
@@ -212,7 +212,7 @@ pub(crate) struct SimThreads {
 }
 
 impl SimThreads {
-    /// On the runtime that runs the caller.
+    /// Creates the pool on the current runtime.
     pub(crate) fn new(
         scheduler: Arc<Scheduler>,
         pauses: fastrand::Rng,
@@ -236,7 +236,7 @@ impl Threads for SimThreads {
             worker: None,
         };
         self.runtime.spawn(async move {
-            // Half of them find a thread at once.
+            // Skip pauses of up to half a millisecond, so that some jobs start at once.
             if pause * 2 > Duration::from_millis(1) {
                 sleep(pause).await;
             }

@@ -14,12 +14,12 @@ pub(crate) struct Time {
     ms: AtomicU64,
     /// Whether most wall clocks of some cell have been wrong together. That cell may then have a wrong time.
     pub(crate) was_majority_wrong: AtomicBool,
-    /// Whether some voter has doubted its time, or has led without confirming it.
+    /// Whether some voter has distrusted its clock, or has led without confirming it.
     pub(crate) was_doubted: AtomicBool,
 }
 
 impl Time {
-    /// It is this many milliseconds after the beginning.
+    /// Sets the time since the start of the simulation.
     pub(crate) fn set_ms(&self, ms: u64) {
         self.ms.store(ms, Ordering::Relaxed);
     }
@@ -34,11 +34,11 @@ impl Time {
     }
 }
 
-/// The clock on one node's wall, which may be wrong.
+/// One node's wall clock, which may be wrong.
 #[derive(Debug)]
 pub(crate) struct SkewedClock {
     pub(crate) time: Arc<Time>,
-    /// Milliseconds that it is ahead.
+    /// How far the clock is ahead of the true time, in milliseconds.
     pub(crate) ahead_ms: Arc<AtomicI64>,
 }
 
@@ -53,7 +53,7 @@ impl Clock for SkewedClock {
     }
 }
 
-/// What one life of a node draws.
+/// The seeded randomness of one node process.
 #[derive(Debug)]
 pub(crate) struct SeededRandom(pub(crate) Mutex<fastrand::Rng>);
 

@@ -100,7 +100,7 @@ async fn recovery_calls_only_the_database_unlisted_that_did_not_come_back() {
     );
     assert!(!said.contains("PAST LOST"), "{said}");
 
-    // The folders of their first stays remain, and are empty.
+    // Leave empty history folders from the databases' first time in this cell.
     for uuid in [&back, &away] {
         let folder = cluster.voters[0][0].data().join("archive").join(uuid);
         std::fs::remove_dir_all(&folder).expect("remove a history");

@@ -201,7 +201,7 @@ async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
     comes_back_in_vain(&mut cluster.voters[1][1], "kept", "on other nodes").await;
     cluster.voters[1][1].kill();
     check(&cluster, &expected).await;
-    // It remembers that without the home.
+    // The old voter has persisted that it was replaced, so it refuses even while the home cell is down.
     cluster.kill_cell(0);
     comes_back_in_vain(&mut cluster.voters[1][1], "kept", "on other nodes").await;
 }
@@ -223,7 +223,7 @@ async fn write_from_before_a_move_counts_once_after_the_target_is_recovered() {
         if has_log {
             cluster.kill_cell(1);
         } else {
-            // A voter that stops in order writes all of its history.
+            // A clean shutdown writes out all of the voter's history.
             cluster.voters[1][0].stop().await;
             let archive = source.join("archive");
             source = cluster.directory().join("only-history");

@@ -1,4 +1,4 @@
-//! Voters that were replaced, or that start on old disks, acknowledge no write while they can reach a cell that knows better.
+//! Voters that were replaced, or that start on stale disks, acknowledge no write while they can reach an up-to-date cell.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,7 +15,7 @@ use crate::node_program;
 const WRITE: &str = "UPDATE t SET n = n + 1";
 const REPLACED: &str = "was recovered on other nodes";
 const OUTDATED: &str = "runs on an old copy of its data";
-/// Long enough for a write to overtake a question to another cell.
+/// A network delay long enough for a write to finish before a request to another cell does.
 const FAR: Duration = Duration::from_millis(200);
 
 /// Sends writes and strong reads from the first moment on, until the voter gives this reason. It may run none itself,
@@ -48,7 +48,7 @@ async fn stops(voter: &Node, reason: &str) {
     .await;
 }
 
-/// Kills a voter, and gives it the disk at `other`. Its own is there afterwards.
+/// Kills a voter, and swaps its data directory with `other`.
 fn swap_disk(voter: &mut Node, other: &Path) {
     voter.kill();
     let (own, between) = (voter.data(), other.with_extension("between"));
@@ -172,14 +172,14 @@ async fn disk_from_before_a_move_makes_no_second_owner() {
         let other = back_up(&mut cluster, cell).await;
         cluster.move_to("shop", 1 - cell).await;
         at_rest(&cluster).await;
-        // Only what the target has on its disk can tell.
+        // Restart the move's target, so that it must detect the stale disk from its persisted state.
         swap_disk(&mut cluster.voters[cell][0], &other);
         cluster.kill_cell(1 - cell);
         cluster.start_cell(1 - cell).await;
         cluster.voters[cell][0].start();
         refuses_all(&cluster.voters[cell][0], "shop", "'shop' has moved").await;
 
-        // The message names two ways out.
+        // Try both remedies that the error names: the current disk, and a recovery.
         swap_disk(&mut cluster.voters[cell][0], &other);
         cluster.start_cell(cell).await;
         check(&cluster, &[("shop", 1 - cell, 1), ("kept", cell, 1)]).await;
@@ -211,7 +211,7 @@ async fn disk_from_before_a_deletion_is_found_by_the_position_of_its_catalogue()
     create(&cluster, "shop", 1).await;
     let old = back_up(&mut cluster, 1).await;
     delete(&cluster.api(1).await, "shop").await;
-    // A voter that is ready has asked the other cells.
+    // Restart the home cell: before it is ready, it fetches the other cells' state.
     cluster.kill_cell(0);
     cluster.start_cell(0).await;
     create(&cluster, "shop", 0).await;

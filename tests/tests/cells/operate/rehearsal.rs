@@ -1,4 +1,4 @@
-//! A rehearsed recovery runs beside the living cluster, with a living voter's settings, and never touches that cluster.
+//! A rehearsed recovery runs beside the live cluster, with a live voter's settings, and never touches that cluster.
 
 use serde_json::json;
 use tidemark_tests::{Api, Cells};

@@ -1,4 +1,4 @@
-//! Requests and hints that a move, or a new database of the same name, has overtaken.
+//! Requests and routing hints that race with a move, or with a new database of the same name.
 
 use md5::{Digest, Md5};
 use reqwest::Method;
@@ -12,7 +12,7 @@ const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
 /// While the table has one row, this delays the next statement of its request.
 const LONG_READ: &str = "WITH RECURSIVE c(i) AS (SELECT count(*) FROM t HAVING count(*) = 1 \
                          UNION ALL SELECT i + 1 FROM c WHERE i < 3e6) SELECT count(*) FROM c";
-/// On a busy machine, that read alone takes longer than the default deadline.
+/// A longer deadline: on a busy machine, `LONG_READ` alone exceeds the default.
 const PATIENT: (&str, &str) = ("tidemark-deadline", "30s");
 
 async fn create(cells: &Cells, cell: usize) {
@@ -147,7 +147,7 @@ async fn old_pointer_does_not_deny_a_database_while_the_home_is_away() {
 async fn replica_with_the_deleted_database_does_not_hide_a_write_to_the_new_one() {
     let mut cells = Cells::start(node_program(), TWO).await;
     create(&cells, 0).await;
-    // The child forwards to the leaders, while its stream from the parent stands still.
+    // The child replica forwards to the leaders, while its stream from the parent is stalled.
     cells.add_replica("ENAM", 0, &[]).await;
     let (any, parent) = (([127, 0, 0, 1], 0).into(), cells.replicas[0].address());
     let relay = Relay::start(any, parent, Link::default(), 0)

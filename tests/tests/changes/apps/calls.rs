@@ -18,7 +18,7 @@ fn request_id(number: usize) -> String {
     format!("00000000-0000-4000-8000-{number:012}")
 }
 
-/// At stake: an answer or an error that tells a user anything of another's rows.
+/// No response or error may leak anything about another user's rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn databases_that_differ_only_in_another_users_rows_give_equal_bytes() {
     let twin = format!("database = 'twin'\n{}", Issuer::NO_LIMITS);
@@ -211,7 +211,7 @@ async fn request_id_belongs_to_its_user_and_outlasts_its_statement() {
     );
 }
 
-/// At stake: a write that counts twice or not at all, and one that passes its `require` after the user was removed.
+/// Each write must apply exactly once, and none may pass its `require` after the user was removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_count_once_while_leaders_die_and_none_follows_a_removal() {
     let mut site = Site::start(&[("ENAM", 3)], &[]).await;
@@ -431,7 +431,7 @@ async fn error_in_a_required_select_is_not_its_word() {
     }
 }
 
-/// At stake: an issuer's ID token that passes for an access token.
+/// An issuer's ID token must not be accepted as an access token.
 #[tokio::test(flavor = "multi_thread")]
 async fn app_that_demands_access_tokens_refuses_all_others() {
     let strict = "database = 'strict'\ntoken-type = 'at+jwt'";
@@ -444,7 +444,7 @@ async fn app_that_demands_access_tokens_refuses_all_others() {
         (json!("application/AT+JWT"), 400),
     ] {
         let token = site.issuer.sign_as(&kind, &json!({ "sub": "ada" }));
-        // Only a user who is admitted learns that an argument is missing.
+        // Only an authenticated user gets the error for the missing argument.
         let reply = call(site.replica(), &token, "POST strict/notes", json!({}), &[]).await;
         assert_eq!(reply.status, status, "{kind}: {}", reply.text);
     }

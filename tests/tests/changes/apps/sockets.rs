@@ -39,7 +39,7 @@ impl Socket {
         self.0.send(message.to_string().into()).await.unwrap();
     }
 
-    /// Returns the next message for which `pick` has something.
+    /// Skips messages until `pick` returns `Some`, and returns that value.
     async fn find(&mut self, mut pick: impl FnMut(Value) -> Option<Value>) -> Value {
         let found = async {
             loop {
@@ -93,7 +93,7 @@ async fn passed(time: u64) {
     .await;
 }
 
-/// Tightens `notes` and `add`. Returns whether the socket, a read and a write have each followed the old definition after that.
+/// Makes the statements `notes` and `add` stricter. Returns whether a socket, a read and a write each still use the old definition.
 async fn follows_old_definitions(site: &Site) -> [bool; 3] {
     let (token, ours, hidden) = (
         site.token("ada"),

@@ -1,4 +1,4 @@
-//! `exec()` of a Worker whose database is a node: it says which line failed, which D1's own does not.
+//! A Worker's `exec()` against a Tidemark node reports which line failed, unlike D1's.
 
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! The npm package `tidemark-client`, as `npm pack` makes it: linted, type-checked, and before a primary and a replica
-//! with the drivers that others wrote for D1.
+//! The npm package `tidemark-client`, as `npm pack` makes it: linted, type-checked, and tested against a primary and a replica with
+//! the drivers that others wrote for D1.
 //!
 //! Its tests are beside its sources, in `client/js/test`. Node.js runs all of them, Bun and Deno those of the package
 //! alone. workerd runs `worker.js`.
@@ -19,7 +19,7 @@ use crate::{node_program, npm};
 
 /// Where the sources are.
 const SOURCES: &str = "client/js";
-/// What belongs to them, besides what they need from npm.
+/// The package's source files, excluding npm dependencies.
 const PARTS: [&str; 8] = [
     "LICENSE",
     "README.md",
@@ -32,7 +32,7 @@ const PARTS: [&str; 8] = [
 ];
 /// The other runtimes: package and version, the program in it, and what makes it run tests.
 const RUNTIMES: [(&str, &str, &str, &[&str]); 2] = [
-    // By itself Bun gives a test five seconds.
+    // Bun's default test timeout is five seconds.
     (
         "@oven/bun-linux-x64",
         "1.5.0",

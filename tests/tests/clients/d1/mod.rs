@@ -1,4 +1,4 @@
-//! D1's own tools, clients and Workers, from npm and PyPI, before a cluster.
+//! D1's own tools, clients and Workers, from npm and PyPI, run against a cluster.
 
 mod exec;
 mod javascript;

@@ -1,13 +1,12 @@
-//! The same requests to the D1 that workerd has bundled and to a Tidemark node: whatever differs is listed.
+//! The same requests to the D1 that workerd has bundled and to a Tidemark node: every difference must be documented.
 //!
-//! Both speak the protocol of a Worker's binding, so that answers are compared as they are on the wire:
-//! rows, column names, value forms, every counter of `meta`, and error texts to the letter. The requests
-//! are in `corpus/`, in files by subject; each heading there is a new database on either side. What differs
-//! on purpose is marked there and explained in `oracle/differences.md`, which has both answers: one that
-//! is not listed fails the test, and so does a listed one that is gone or looks otherwise. With
-//! `TIDEMARK_BLESS=1` the lists in the document are written anew; the reasons are for people to write.
-//! What differs again and again by one rule ([`compare::Difference::rule`]) needs no mark: of such a reason
-//! the document has the first answers and the number of the others.
+//! Both speak the protocol of a Worker's binding, so that answers are compared as they are on the wire: rows, column names, value
+//! forms, every counter of `meta`, and error texts to the letter. The requests are in `corpus/`, in files by subject; each heading
+//! there is a new database on either side. What differs on purpose is marked there and explained in `oracle/differences.md`, which
+//! has both answers: one that is not listed fails the test, and so does a listed one that is gone or has changed. With
+//! `TIDEMARK_BLESS=1` the lists in the document are regenerated; the reasons are written by hand. A recurring difference covered by a
+//! rule ([`compare::Difference::rule`]) needs no mark: for each rule, the document has the first answers and the number of the
+//! others.
 
 mod bundled;
 mod compare;
@@ -24,7 +23,7 @@ use self::document::{Document, Found};
 use super::worker::WORKERD;
 use crate::{node_program, npm};
 
-/// What either side answers.
+/// Sends a request to D1 or to Tidemark, and returns the JSON response.
 async fn ask(api: &Api, database: &str, request: &Request) -> Value {
     let path = format!("/d1/{database}{}", request.endpoint.path());
     let sent = api.send(Method::POST, &path, &[], request.body.clone());

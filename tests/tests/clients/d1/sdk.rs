@@ -1,4 +1,4 @@
-//! A script that makes every call of a client library, before a cell.
+//! Runs a script that makes every call of a client library against a cell.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,7 +17,7 @@ pub(super) fn script(name: &str) -> PathBuf {
     here.join(name)
 }
 
-/// Runs a script at a voter that does not lead, by the settings that the libraries read.
+/// Runs a script against a follower, configured through the SDKs' environment variables.
 pub(super) async fn works(command: &mut Command) {
     let cell = Cell::start(node_program()).await;
     let follower = (cell.leader().await + 1) % cell.voters.len();

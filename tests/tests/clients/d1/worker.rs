@@ -24,7 +24,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Serves the configuration `arguments` name, with logs and whatever it keeps in `directory`.
+    /// Starts workerd with the configuration in `arguments`. Its logs and state go to `directory`.
     pub(super) async fn start(
         program: &Path,
         directory: &Path,
@@ -100,8 +100,8 @@ fn deployed() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/workerd")
 }
 
-/// A copy of the documented configuration with the line that it offers for this. On a busy machine the stream may be late,
-/// and a read forwarded.
+/// Copies the sample configuration, and enables its line that forbids forwarding reads. On a busy machine, a lagging replica would
+/// otherwise forward them.
 fn never_forwarding(directory: &Path) -> PathBuf {
     const LINE: &str = r#"(name = "tidemark-on-miss", value = "error")"#;
     for file in std::fs::read_dir(deployed()).expect("the sample is there") {
@@ -113,8 +113,7 @@ fn never_forwarding(directory: &Path) -> PathBuf {
     directory.join("config.capnp")
 }
 
-/// The documented Worker: what a visitor wrote in the primary's region they read in their own, with a
-/// cookie elsewhere too.
+/// The sample Worker: visitors read their own writes at a replica, and with a cookie also in other regions.
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_reads_its_own_writes_at_a_replica() {
     let Some(workerd) = npm::workerd(WORKERD).await else {

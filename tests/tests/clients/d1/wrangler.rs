@@ -37,7 +37,7 @@ impl Wrangler {
         })
     }
 
-    /// The same program before another node, in another directory.
+    /// Returns a wrangler that connects to another node, with its own directory.
     fn before(&self, node: &tidemark_tests::Node) -> Self {
         Self {
             node: self.node.clone(),
@@ -52,7 +52,7 @@ impl Wrangler {
         self.directory.path()
     }
 
-    /// A file in the directory.
+    /// Writes a file into wrangler's directory.
     fn write(&self, name: &str, text: &str) {
         std::fs::write(self.home().join(name), text).expect("write");
     }
@@ -61,7 +61,7 @@ impl Wrangler {
         std::fs::read_to_string(self.home().join(name)).expect("a file that was written")
     }
 
-    /// `execute --file`: what its one result says.
+    /// Runs `execute --file`, and returns its only result.
     async fn import(&self, database: &str, file: &str) -> Value {
         let words = ["d1", "execute", database, "--remote", "-y", "--file", file];
         self.json(&words).await[0].clone()
@@ -88,13 +88,13 @@ impl Wrangler {
             .env("TMPDIR", self.home())
             .env("CI", "1")
             .env("NO_COLOR", "1")
-            // Each command would compile wrangler's large bundle again.
+            // Without this cache, each command would recompile wrangler's large bundle.
             .env(
                 "NODE_COMPILE_CACHE",
                 concat!(env!("CARGO_TARGET_TMPDIR"), "/node"),
             )
             .env("WRANGLER_SEND_METRICS", "false")
-            // With the banner goes the search for a newer version: no test waits for the world outside.
+            // Hiding the banner also disables the update check, so no test waits for the internet.
             .env("WRANGLER_HIDE_BANNER", "true")
             .env("CLOUDFLARE_API_BASE_URL", &self.api)
             .env("CLOUDFLARE_API_TOKEN", "any");
@@ -125,7 +125,7 @@ impl Wrangler {
         ran.out
     }
 
-    /// What a command that knows `--json` says.
+    /// Runs a command with `--json`, and parses its output.
     async fn json(&self, words: &[&str]) -> Value {
         let out = self.ok(&[words, &["--json"]].concat()).await;
         let start = out.find(['[', '{']).unwrap_or(out.len());
@@ -141,7 +141,7 @@ async fn wrangler_makes_asks_migrates_and_deletes_a_database() {
         &[Place::at("APAC", Duration::from_millis(20))],
     )
     .await;
-    // The farthest node: what it cannot do itself it hands on.
+    // Use the farthest node, which forwards what it cannot serve locally.
     let Some(wrangler) = Wrangler::at(&cluster.replicas[0]).await else {
         return;
     };
@@ -185,7 +185,7 @@ async fn wrangler_makes_asks_migrates_and_deletes_a_database() {
     cluster.verified(wait::SOON).await;
 }
 
-/// A table that was dropped is back, and the undo drops it again.
+/// Checks that a time-travel restore brings back a dropped table, and that undoing it drops the table again.
 async fn travels(wrangler: &Wrangler, good: &str) {
     let execute = ["d1", "execute", "shop", "--remote", "--command"];
     let read = [&execute[..], &["SELECT a FROM t"]].concat();
@@ -198,14 +198,14 @@ async fn travels(wrangler: &Wrangler, good: &str) {
     let previous = restored["previous_bookmark"].as_str().expect("the undo");
     let undone = wrangler.json(&[&restore[..], &[previous]].concat()).await;
     assert!(!wrangler.run(&read).await.success());
-    // It is the state after the first restore that was the newest just before the undo.
+    // The state just before the undo is the one that the first restore produced.
     assert_eq!(undone["previous_bookmark"], restored["bookmark"]);
     wrangler.json(&[&restore[..], &[good]].concat()).await;
     assert_eq!(wrangler.json(&read).await[0]["results"], rows);
 }
 
-/// Each file and the note that it was applied are one transaction, and the second time nothing is left.
-/// wrangler and `tidemark migrations` take turns.
+/// Checks that each migration and its bookkeeping row are one transaction, and that a second run applies nothing. wrangler and
+/// `tidemark migrations` alternate.
 async fn migrates(wrangler: &Wrangler, uuid: &str) {
     let database = json!({
         "binding": "DB", "database_name": "shop", "database_id": uuid,
@@ -221,7 +221,7 @@ async fn migrates(wrangler: &Wrangler, uuid: &str) {
         "CREATE TABLE users (id INTEGER PRIMARY KEY, name TEXT);\r\n",
     );
     wrangler.tidemark(&["apply", "DB"]).await;
-    // What D1's own splitter cuts to pieces.
+    // A trigger that D1's own statement splitter breaks apart.
     write(
         "0002_trigger.sql",
         "CREATE TABLE log (n INT);\r\nCREATE TRIGGER tr AFTER INSERT ON users BEGIN\r\n\
@@ -240,7 +240,7 @@ async fn migrates(wrangler: &Wrangler, uuid: &str) {
     assert!(applied.starts_with("applied 0003_add_ada.sql"), "{applied}");
     let again = wrangler.ok(&apply).await;
     assert!(again.contains("No migrations to apply"), "{again}");
-    // Larger than D1 takes in one statement, and in all.
+    // A migration that exceeds D1's limits on both statement size and total size.
     let rows: Vec<String> = (0..40_000).map(|n| format!("({n}, 'name {n}')")).collect();
     let insert = format!("INSERT INTO large VALUES {};\n", rows.join(","));
     write(
@@ -263,7 +263,7 @@ async fn migrates(wrangler: &Wrangler, uuid: &str) {
     assert_eq!(left[0]["results"], whole);
 }
 
-/// As the `.dump` of the sqlite3 program has it: with a transaction of its own, which D1 refuses.
+/// Output of sqlite3's `.dump`. It has its own transaction, which D1 rejects.
 const DUMP: &str = "PRAGMA foreign_keys=OFF;
 BEGIN TRANSACTION;
 CREATE TABLE authors (id INTEGER PRIMARY KEY, name TEXT NOT NULL);
@@ -278,7 +278,7 @@ CREATE TRIGGER priced AFTER INSERT ON books BEGIN UPDATE books SET price = CASE 
 COMMIT;
 ";
 
-/// Import and export go through the node that leads, whichever was asked: links lead back to the one that the client knows.
+/// Imports and exports are forwarded to the leader, but their URLs point to the node that the client contacted.
 #[tokio::test(flavor = "multi_thread")]
 async fn wrangler_imports_and_exports_files_at_any_node_of_a_cell() {
     let cell = Cell::start(node_program()).await;
@@ -318,7 +318,7 @@ async fn wrangler_imports_and_exports_files_at_any_node_of_a_cell() {
     assert!(table.contains("CREATE TABLE authors"), "{table}");
     assert!(!table.contains("books"), "{table}");
 
-    // Both back: into another database, and into SQLite itself.
+    // Import the export again: into another database, and into SQLite itself.
     at_leader.ok(&["d1", "create", "copy"]).await;
     at_replica.write("whole.sql", &whole);
     at_replica.import("copy", "whole.sql").await;
@@ -336,7 +336,7 @@ async fn wrangler_imports_and_exports_files_at_any_node_of_a_cell() {
     cell.verified(wait::SOON).await;
 }
 
-/// A file with a mistake at its end changes nothing, and SQLite's words come through.
+/// A file with a mistake at its end changes nothing, and SQLite's error message is shown.
 async fn fails_whole(wrangler: &Wrangler) {
     wrangler.write(
         "bad.sql",

@@ -74,7 +74,7 @@ async fn every_call_of_the_oldest_python_client_works() {
     works(&mut command).await;
 }
 
-/// With relations, and a transaction that is undone.
+/// The application uses relations, and rolls a transaction back.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_application_on_sqlalchemy_works() {
     let Some(python) = python::with("libsql/sqlalchemy.txt").await else {

@@ -1,4 +1,4 @@
-//! Embedded replicas of the package itself. After whatever happens its file is whole and has the primary's rows.
+//! Embedded replicas of the real libSQL package. After every step, the file must be intact and have the primary's rows.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -14,7 +14,7 @@ pub(crate) struct Replica {
     /// The program and its first arguments.
     words: Vec<PathBuf>,
     home: tempfile::TempDir,
-    /// Longest that it may run.
+    /// The program's timeout.
     pub(crate) wait: Duration,
 }
 
@@ -96,7 +96,7 @@ pub(crate) async fn follows_writes_restores_and_restarts(replica: &Replica) {
     replica.does(&cell.voters[0], &["nothing", "write"]).await;
 }
 
-/// At a replica in another region, which hands on what it cannot know, over a failover.
+/// Syncs across a failover, through a replica in another region that forwards what it cannot serve.
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded_replica_follows_the_next_leader_from_any_node() {
     if let Some(replica) = Replica::of_typescript().await {

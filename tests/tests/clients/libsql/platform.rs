@@ -1,4 +1,4 @@
-//! npm's `@tursodatabase/api` and `@libsql/client` together, over TLS, at a node that asks for tokens.
+//! npm's `@tursodatabase/api` and `@libsql/client` together, over TLS, at a node that requires tokens.
 
 use std::process::Command;
 

@@ -1,6 +1,5 @@
-//! Requests that schemathesis makes up from the description, good ones and bad ones: no answer to any of them is
-//! a 5xx, or has a status, a header, a type or a body that is not described, and what the description forbids is
-//! refused.
+//! schemathesis generates valid and invalid requests from the OpenAPI description. No response may be a 5xx or have an undocumented
+//! status, header, content type or body, and invalid requests must be rejected.
 
 use std::process::Command;
 use std::time::Duration;
@@ -16,11 +15,11 @@ const EXAMPLES: usize = 6;
 /// After this time a run counts as hung. On a very busy machine it takes over five minutes.
 const RUN_WAIT: Duration = Duration::from_secs(1200);
 
-/// Not these: that good data is accepted, since most SQL is none; and that tokens and headers are missed, since
-/// these nodes have no tokens and a request may name its database in either of two ways.
+/// Checks that do not apply: most generated SQL is invalid, these nodes require no tokens, and a request may name its database in
+/// either of two ways.
 const CHECKS_LEFT_OUT: &str = "positive_data_acceptance,missing_required_header,ignored_auth";
 
-/// What the node may refuse bad data with: before it looks at that it may find something else amiss.
+/// The statuses allowed for invalid data. The node may hit another error before it validates the data.
 const CONFIG: &str = r#"
 [checks.negative_data_rejection]
 expected-statuses = ["400", "401", "403", "404", "405", "408", "412", "413", "424", "429", "503"]
@@ -41,7 +40,7 @@ include-path-regex = "/(pipeline|cursor|v1/batch|v2|v3)$"
 [operations.checks.negative_data_rejection]
 expected-statuses = ["200", "400", "401", "403", "404", "405", "408", "412", "413", "424", "429", "503"]
 "#;
-/// Keeps the requests to one database that there is.
+/// Directs all requests to one existing database.
 const ONE_DATABASE: &str = r#"
 [parameters]
 "path.database" = "shop"
@@ -58,7 +57,7 @@ async fn search(node: &Node, seed: u64, phases: &str, config: &str, more: &[&str
     let Some(python) = python::with("schemathesis/requirements.txt").await else {
         return;
     };
-    // For people who look at a failure: it is the same again with this seed.
+    // Print the seed, so that a failure can be reproduced.
     eprintln!("schemathesis: seed {seed}");
     let directory = tempfile::tempdir().expect("make a temporary directory");
     let file = directory.path().join("config.toml");
@@ -93,22 +92,22 @@ async fn no_answer_is_a_fault_or_undescribed() {
     assert_lives(&cluster).await;
 }
 
-/// At a replica, which answers and passes on, and on a database that stays.
+/// Runs against a replica, which both serves and forwards requests, on a database that is never deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_answer_of_a_replica_is_a_fault_or_undescribed() {
     let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
     cluster.primary.api().create("shop").await;
-    // The tool knows 32 bits.
+    // schemathesis takes a 32-bit seed.
     let seed = u64::from(Seed::of("schemathesis").stream(0).u32(..));
     let config = format!("{CONFIG}{ONE_DATABASE}");
-    // A replica has no cell.
+    // Exclude deleting the database, and the cell routes, which a replica lacks.
     let left_out = [
         "--exclude-operation-id",
         "deleteDatabase",
         "--exclude-path-regex",
         "^/tidemark/v1/cell",
     ];
-    // What is not random was sent to the primary.
+    // Run only the random phase. The test of the primary covers the deterministic ones.
     search(&cluster.replicas[0], seed, "fuzzing", &config, &left_out).await;
     assert_lives(&cluster).await;
 }

@@ -1,4 +1,4 @@
-//! The programs in `examples/`, on real nodes: what their readers will copy has to hold.
+//! Runs the programs in `examples/` on real nodes, because readers will copy them.
 
 mod rate_limiter;
 mod shop;

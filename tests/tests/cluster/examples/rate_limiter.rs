@@ -1,4 +1,4 @@
-//! At stake: a limit is one. However many ask at once, wherever they ask, and whatever their clocks show.
+//! The rate limit is global: it holds under any concurrency, in all regions, and with skewed clocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -39,7 +39,7 @@ async fn limiters(cluster: &Cluster, clocks: &[Arc<AtomicI64>]) -> Vec<Limiter> 
     limiters
 }
 
-/// All ask at once, so often each. Returns when those count that were let in.
+/// Sends `times` requests from each of many concurrent callers. Returns the timestamps of the admitted requests.
 async fn rush(limiters: &[Limiter], callers: usize, times: usize) -> Vec<i64> {
     let mut rush = JoinSet::new();
     for limiter in limiters {
@@ -91,7 +91,7 @@ async fn no_window_holds_more_than_the_limit_and_none_less_than_it_may() {
         "every place was given away"
     );
 
-    // Other keys have places of their own, and refusals write nothing.
+    // Other keys have their own quota, and rejected requests write nothing.
     let before = cluster.primary.api().status().await.expect("a status");
     assert!(rush(&limiters, 1, 1).await.is_empty());
     let after = cluster.primary.api().status().await.expect("a status");

@@ -1,4 +1,4 @@
-//! At stake: a customer sees the order wherever they go next, nothing is sold that is not there, and nobody pays twice.
+//! The shop example: customers see their orders in every region, stock is never oversold, and no order is charged twice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::node_program;
 
-/// Of the goods in its `schema.sql`.
+/// Product ids from the shop's `schema.sql`.
 const TIDE_TABLE: u32 = 1;
 const LAST_BOTTLE: u32 = 5;
 
@@ -42,7 +42,7 @@ async fn start() -> (Cluster, Vec<String>) {
     (cluster, shops)
 }
 
-/// Somebody with a browser: it keeps cookies, and shows where it is sent instead of going there.
+/// A simulated browser. It keeps cookies, and returns redirects instead of following them.
 #[derive(Clone)]
 struct Customer {
     http: reqwest::Client,
@@ -69,7 +69,7 @@ impl Customer {
         self.send(request.header("content-type", kind)).await
     }
 
-    /// Status, and text or where it is sent.
+    /// Returns the status, and the body or the redirect target.
     async fn send(&mut self, request: reqwest::RequestBuilder) -> (u16, String) {
         let cookies = self
             .cookies
@@ -123,7 +123,7 @@ async fn order_at_one_region_is_seen_at_once_at_another_with_the_cookie() {
     assert_eq!(status, 200);
     assert!(page.contains("Tide table"), "{page}");
 
-    // OC's copy cannot have the order, so whoever does not say what they have seen does not see it.
+    // Partition the OC replica, so that a customer without the bookmark cookie does not see the order there.
     cluster.links[1].cut_both();
     let order = Uuid::new_v4();
     let placed = customer.order(weur, order).await;
@@ -134,7 +134,7 @@ async fn order_at_one_region_is_seen_at_once_at_another_with_the_cookie() {
     assert_eq!(status, 404, "{page}");
 
     cluster.links[1].heal_both();
-    // The order is on the page whoever answers. Just after the cut a replica may rather ask the primary than wait.
+    // The page has the order whichever node serves it. Just after the partition, the replica may still forward the read.
     wait::soon("OC answers by itself again", async || {
         let (status, page) = customer.get(oc, &placed.1).await;
         assert_eq!(status, 200, "{page}");
@@ -148,7 +148,7 @@ async fn order_at_one_region_is_seen_at_once_at_another_with_the_cookie() {
     assert_eq!(customer.orders(oc).await, 1);
     assert!(!customer.get(oc, "/cart").await.1.contains("Tide table"));
 
-    // It is theirs alone.
+    // Other customers cannot see the order.
     let (status, _) = Customer::new().get(weur, &placed.1).await;
     assert_eq!(status, 404);
 }
@@ -207,7 +207,7 @@ async fn order_that_is_sent_again_counts_once() {
     for pressed in presses.join_all().await {
         assert_eq!(pressed, (303, format!("/orders/{order}")));
     }
-    // With something in the cart again, the number still means the first order.
+    // Even with a refilled cart, the order id still refers to the first order.
     customer.put_in_cart(&shops[1], TIDE_TABLE).await;
     assert_eq!(customer.order(&shops[1], order).await.0, 303);
     assert_eq!(customer.orders(&shops[0]).await, 1);
@@ -217,7 +217,7 @@ async fn order_that_is_sent_again_counts_once() {
         .query("shop", "SELECT stock FROM products WHERE id = 1");
     assert_eq!(left.ok().await.rows()[0]["stock"], 39);
 
-    // And so it does once the primary has forgotten the request: the row is there.
+    // The order's row keeps the id unique even after the primary has dropped the request's stored response.
     cluster
         .primary
         .api()
@@ -228,7 +228,7 @@ async fn order_that_is_sent_again_counts_once() {
     assert_eq!(status, 409, "{page}");
     assert!(page.contains("cart is empty"), "{page}");
 
-    // Somebody else's number is no order of one's own.
+    // Reusing another customer's order id does not reveal that order.
     let mut thief = Customer::new();
     thief.put_in_cart(&shops[0], TIDE_TABLE).await;
     let (_, place) = thief.order(&shops[0], order).await;

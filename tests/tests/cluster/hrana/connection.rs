@@ -1,11 +1,11 @@
-//! A stream is a connection: what SQLite keeps for one is its own, at whichever node it goes on.
+//! A Hrana stream acts as a SQLite connection: it keeps its own connection state, at whichever node it continues.
 
 use serde_json::{Value, json};
 use tidemark_tests::{Cell, Node};
 
 use super::wire::{execute, pipeline, post, value, with_shop};
 
-/// A stream that asks the next node each time.
+/// A stream that sends each request to the next node, round-robin.
 struct Wanderer<'c> {
     nodes: Vec<&'c Node>,
     baton: Value,
@@ -135,7 +135,7 @@ async fn transactions_begin_and_end_where_sqlite_has_them_begin_and_end() {
     assert_eq!(ada.ask("SELECT group_concat(a) FROM t").await, "1");
 }
 
-/// A node that forwards a request gives it a name. Each write in it must count once, and none as a retry of another.
+/// A forwarding node assigns one request id. Each write in the request must apply once, and not pass for another's retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_text_of_several_transactions_runs_whole_at_every_node() {
     let (cell, _) = with_shop().await;
@@ -147,7 +147,7 @@ async fn a_text_of_several_transactions_runs_whole_at_every_node() {
         let answer = ada.send(json!({ "type": "sequence", "sql": text })).await;
         assert_eq!(answer["results"][0]["type"], "ok", "{answer}");
         assert_eq!(ada.ask("SELECT group_concat(a) FROM t").await, "1,2,3,5,6");
-        // The next text goes to the node behind the one that got this.
+        // Send the next text to the node after the one that got this text.
         ada.nodes.rotate_right(1);
     }
 }

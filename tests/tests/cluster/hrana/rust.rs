@@ -1,10 +1,10 @@
-//! The Rust client's transactions, which go the way of libSQL's clients.
+//! The Rust client's interactive transactions, which use Hrana like libSQL's clients.
 
 use tidemark_client::SessionStart;
 
 use super::wire::with_shop;
 
-/// Two programs that each add one to what they read: with transactions no step is lost, whatever node each is at.
+/// Two clients increment a counter by read-modify-write. With transactions no update is lost, whichever nodes they use.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rust_client_decides_within_a_transaction() {
     const STEPS: i64 = 10;

@@ -18,7 +18,7 @@ impl Socket {
     async fn open(node: &Node) -> Self {
         let url = format!("ws://{}/db/shop/", node.address());
         let mut request = url.into_client_request().expect("a URL");
-        // As a proxy may add it. It must not name the writes.
+        // A proxy may add this header to the upgrade request. It must not become the request id of the socket's writes.
         let id = "0190a000-0000-7000-8000-000000000001".parse();
         request
             .headers_mut()

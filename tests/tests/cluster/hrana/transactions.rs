@@ -1,4 +1,4 @@
-//! Transactions that stay open between requests: at any node, among clients that forget them, and when their leader dies.
+//! Interactive transactions: at any node, when clients abandon them, and when their leader dies.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use super::wire::{execute, pipeline, post, value, with_shop};
 struct Stream(Value);
 
 impl Stream {
-    /// With a transaction that has written this number.
+    /// Opens a stream with an open transaction that has inserted `number`.
     async fn begun(node: &Node, number: u32) -> Self {
         let insert = format!("INSERT INTO t VALUES ({number}, 0)");
         let mut stream = Self(Value::Null);
@@ -41,7 +41,7 @@ async fn numbers(node: &Node) -> Value {
     value(&pipeline(node, &Value::Null, &ask).await, 0).clone()
 }
 
-/// Whatever node a client speaks to, its transaction is one, and nobody else sees it before its end.
+/// A transaction can continue at any node, and no other client sees it before its commit.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_goes_on_at_any_node() {
     let (cell, leader) = with_shop().await;
@@ -72,7 +72,7 @@ async fn a_transaction_goes_on_at_any_node() {
     assert_eq!(committed["results"][0]["type"], "ok", "{committed}");
     let all: Vec<String> = (1..nodes.len() + 2).map(|n| n.to_string()).collect();
     assert_eq!(numbers(last).await, all.join(","));
-    // The answer was lost, and the client asks again, elsewhere: it counts once, and is no rollback.
+    // Retry the COMMIT at another node, as after a lost response. It succeeds, and applies only once.
     let mut again = Stream(used);
     let committed = again.ask(&cell.voters[leader], &["COMMIT"]).await;
     assert_eq!(committed["results"][0]["type"], "ok", "{committed}");
@@ -107,7 +107,7 @@ async fn describing_a_write_begins_no_snapshot() {
     }
 }
 
-/// Clients that forget to commit cost others the time that is stated, all of them together, and learn of it.
+/// Abandoned transactions together delay other writers by only the documented time, and their clients get an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn forgotten_transactions_cost_a_write_a_few_seconds_once() {
     let (cell, leader) = with_shop().await;
@@ -115,11 +115,11 @@ async fn forgotten_transactions_cost_a_write_a_few_seconds_once() {
     let mut first = Stream::begun(node, 1).await;
     let alone = Instant::now();
     tokio::time::sleep(Duration::from_millis(5500)).await;
-    // Nobody waited, so nobody minds.
+    // The idle transaction survives, because no other write was waiting.
     first.ask(node, &["SELECT 1"]).await;
     assert!(alone.elapsed() > Duration::from_secs(5));
     let forgetful = (2..7).map(async |number| {
-        // The turn may come just before the deadline, and leave no time for a further statement.
+        // The write lock may be granted just before the deadline, and leave no time for a further statement.
         let insert =
             format!("INSERT INTO t SELECT {number}, count(*) FROM t WHERE a = 100 RETURNING b");
         let begin = json!([execute("BEGIN"), execute(&insert)]);
@@ -132,7 +132,7 @@ async fn forgotten_transactions_cost_a_write_a_few_seconds_once() {
         assert_eq!(answer["results"][0]["type"], "ok", "{answer}");
     };
     let (mut later, ()) = tokio::join!(futures_util::future::join_all(forgetful), write);
-    // The write waited for the first alone: each of the others that got its turn found the row.
+    // The write waited only for the first transaction: every other one that got the lock saw its row.
     later.retain(|answer| answer["results"][1]["type"] == "ok");
     assert!(!later.is_empty());
     for answer in &later {
@@ -151,7 +151,7 @@ async fn forgotten_transactions_cost_a_write_a_few_seconds_once() {
     assert_eq!(numbers(node).await, "100");
 }
 
-/// Its turn comes, and its deadline passes while the leader asks the others whether it still leads.
+/// The transaction gets the write lock, but its deadline passes while the leader confirms its leadership.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_begins_too_late_is_busy() {
     let layout = Layout {
@@ -186,7 +186,7 @@ async fn a_transaction_that_begins_too_late_is_busy() {
     assert_eq!(numbers(node).await, "");
 }
 
-/// Nothing of it is left, its client is told so by the successor, and can begin anew on the same stream.
+/// The new leader reports that the transaction is lost, and the client can begin another on the same stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_dies_with_its_leader_and_leaves_nothing() {
     let (mut cell, leader) = with_shop().await;
@@ -208,15 +208,15 @@ async fn a_transaction_dies_with_its_leader_and_leaves_nothing() {
     cell.verified(wait::SOON).await;
 }
 
-/// The log has the transaction, and its leader tells nobody any more. The successor knows it by its name, also where that
-/// is the node which the client had asked.
+/// The leader dies after the commit and before its response. The new leader recognizes the transaction by its id, even if it is the
+/// node that forwarded the COMMIT.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_whose_leader_dies_is_answered_by_the_successor() {
     const NAME: &str = "primary::before_answer";
     let (mut cell, _) = with_shop().await;
     for number in 1..4 {
         let leader = cell.leader().await;
-        // Another voter, which may be elected, and at last the replica.
+        // Use a follower, which may be elected next, and in the last round the replica.
         let asked = if number < 3 { (leader + 1) % 3 } else { 3 };
         let node = cell.nodes().nth(asked).expect("three voters and a replica");
         let mut stream = Stream::begun(node, number).await;

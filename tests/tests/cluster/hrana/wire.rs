@@ -1,4 +1,4 @@
-//! The bytes: databases and streams are found wherever a client asks, and what goes wrong has its code.
+//! Hrana on the wire: every node finds databases and streams, and each error has its code.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use tidemark_tests::{Api, Cell, Node, Reply};
 use crate::node_program;
 
 pub(super) async fn post(node: &Node, path: &str, headers: &[(&str, &str)], body: &Value) -> Reply {
-    // What comes of a URL with a slash too many or too few is not described.
+    // Skip response validation: the API description does not cover URLs with an extra or missing slash.
     let api = match path.contains("//") || path.starts_with("/db/v") {
         true => Api::new(&node.url()),
         false => node.api(),
@@ -45,7 +45,7 @@ pub(super) async fn with_shop() -> (Cell, usize) {
     (cell, leader)
 }
 
-/// Each answer is about what was there before, though nobody sends a bookmark. And a stream belongs to no node.
+/// Each read sees the earlier writes without a bookmark, and a stream can continue at any node.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_read_their_own_writes_and_their_batons_hold_everywhere() {
     let (cell, _) = with_shop().await;
@@ -115,7 +115,7 @@ async fn databases_are_named_by_path_header_and_host() {
     }
 }
 
-/// SQLite would commit what the client goes on with; here the transaction is one thing.
+/// After a failed step, SQLite would commit the client's remaining steps. Here the whole transaction is atomic.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_in_a_batch_happens_as_a_whole_or_not_at_all() {
     let (cell, leader) = with_shop().await;

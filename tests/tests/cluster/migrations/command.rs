@@ -48,7 +48,7 @@ impl Project<'_> {
         std::fs::write(self.folder.join(path.trim_end()), sql).expect("write");
     }
 
-    /// Returns all that a command printed that must fail.
+    /// Runs a command that must fail, and returns its output.
     async fn fails(&self, line: &str) -> String {
         let (has_succeeded, text) = self.run(line).await;
         assert!(!has_succeeded, "{line}: {text}");
@@ -113,7 +113,7 @@ async fn a_trial_changes_nothing(project: &Project<'_>) {
     });
     assert_eq!(tried["changes"][0], likes);
     let pending = json!([{ "name": "0001_it's.sql", "applied_at": null, "has_file": true }]);
-    // Without a name, this works only if the branch is gone.
+    // Without a database name, this command works only if the trial's branch has been deleted.
     assert_eq!(project.json("migrations list").await, pending);
     assert_eq!(project.count("sqlite_schema").await, 0);
 }
@@ -256,7 +256,7 @@ async fn a_drop_that_costs_rows_needs_consent(project: &Project<'_>) {
     assert_eq!(project.count("likes").await, 0);
 }
 
-/// A trigger changes the table between two files, as another client or a restore may. The folder lacks `0_old.sql`, so a
+/// A trigger changes the migrations table between two files, as another client or a restore may. The folder lacks `0_old.sql`, so a
 /// file's own transaction may remove that record.
 async fn nothing_runs_by_an_outdated_plan(project: &Project<'_>) {
     project.write_logging("outdated", "1_a 2_b 3_c 4_d");
@@ -311,7 +311,7 @@ async fn nothing_runs_by_an_outdated_plan(project: &Project<'_>) {
         assert_eq!(project.ran().await, expected);
         project.sql("DROP TABLE of_outdated").await;
     }
-    // A file may name the table. Its ids are NULL here.
+    // A migration may read the migrations table. That table's ids are NULL here.
     project.write("outdated/3_c.sql", "SELECT * FROM of_outdated;");
     project.sql(
         "CREATE TABLE ran (a); CREATE TABLE of_outdated (id INT, name UNIQUE, applied_at DEFAULT 0); \
@@ -336,7 +336,7 @@ async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
             .await;
         assert_eq!(project.count("runs").await, runs);
     }
-    // This record appears after the table was read, as that of another client may.
+    // Simulate a concurrent client: this row appears after the command has read the migrations table.
     let racing = "INSERT INTO of_race (name) VALUES ('R__race.sql #0');";
     project.write("race/R__race.sql", racing);
     project
@@ -355,7 +355,7 @@ async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
         .fails("migrations apply --dir twins --table of_twins")
         .await;
     assert!(text.contains("has the same name"), "{text}");
-    // It changes there, and comes back with the text that it had here.
+    // The file changes in the folder `moved`, and then runs from `flyway` with its original text again.
     project.write("moved/views/R__run.sql", "INSERT INTO runs VALUES (2);");
     for (folder, runs) in [("moved", 4), ("flyway", 5), ("flyway", 5)] {
         project

@@ -1,4 +1,4 @@
-//! What a real cell answers, to everything that it can be asked for.
+//! Checks a real cell's responses to every operation of the OpenAPI description.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::node_program;
 const D: &str = "/client/v4/accounts/acc/d1/database";
 const SECRET: &str = "Bearer secret-of-the-tests";
 
-/// Asks, and notes what was asked for and with which status it was answered.
+/// Sends requests, and records the method, route and response status of each.
 #[derive(Default)]
 struct Walk(BTreeSet<(String, String, u16)>);
 
@@ -28,7 +28,7 @@ impl Walk {
     ) -> Reply {
         let reply = node.api().send(method.clone(), path, headers, body).await;
         let reply = reply.expect("the node answers");
-        // That the answer is as described was looked at on the way: it is of a node.
+        // `node.api()` has already validated the response against the description.
         let operation = Description::of_this_build().operation(&method, path);
         let operation = operation.expect("described");
         let noted = (method.to_string(), operation.path.clone(), reply.status);
@@ -45,7 +45,7 @@ impl Walk {
         self.ask(node, Method::GET, path, &[], "").await
     }
 
-    /// As somebody who knows the cluster secret, or not.
+    /// Sends a request to a cell route, with or without the cluster secret.
     async fn cell(&mut self, node: &Node, path: &str, knows: bool, body: &str) -> Reply {
         let secret = [("authorization", SECRET)];
         let headers = if knows { &secret[..] } else { &[] };
@@ -58,7 +58,7 @@ impl Walk {
             .await
     }
 
-    /// The operations that were not answered like this.
+    /// The documented responses that match the filter `status` and were never seen.
     fn missing(&self, status: impl Fn(u16, &str) -> bool) -> Vec<String> {
         let description = Description::of_this_build();
         let mut missing = Vec::new();
@@ -198,7 +198,7 @@ async fn pipelines(walk: &mut Walk, node: &Node) {
     }
 }
 
-/// What an embedded replica asks for.
+/// Exercises the sync routes of embedded replicas.
 async fn replicas(walk: &mut Walk, node: &Node) {
     let headers = [("x-namespace", "shop")];
     let mut ask = async |method, path: &str| {
@@ -214,7 +214,7 @@ async fn replicas(walk: &mut Walk, node: &Node) {
         assert_eq!(file, 200);
         let passed = ask(Method::GET, &format!("{root}/sync/{newest}/1/129")).await;
         assert_eq!(passed, (400, json!({ "generation": newest })));
-        // Whoever comes to the first generation has nothing.
+        // A client that requests generation 1 has no pages yet.
         let (all, _) = ask(Method::GET, &format!("{root}/sync/1/1/129")).await;
         assert_eq!(all, 200);
         let (pushed, _) = ask(Method::POST, &format!("{root}/sync/{newest}/1/2")).await;
@@ -296,7 +296,7 @@ async fn the_rest(walk: &mut Walk, node: &Node) {
         let reply = walk.get(node, path).await;
         assert_eq!(reply.status, 200, "{path}");
     }
-    // Whatever a node tells of one database.
+    // Every GET route about one database.
     for operation in Description::of_this_build().operations() {
         let path = operation.path.as_str();
         if operation.method == Method::GET && path.starts_with("/tidemark/v1/databases/") {
@@ -418,7 +418,7 @@ async fn everything_that_is_described_succeeds_as_described() {
     templates(&mut walk).await;
     apps(&mut walk).await;
     the_cell(&mut walk, &cell, leader).await;
-    // A fault of a server's own is not had for the asking.
+    // Exclude status 500, which a request cannot provoke.
     let of_the_cell = |status: u16, path: &str| {
         status == 200 || path.starts_with("/tidemark/v1/cell") && status != 500
     };
@@ -497,7 +497,7 @@ async fn apps(walk: &mut Walk) {
     }
 }
 
-/// All that a cell says of itself, until one voter is left.
+/// Exercises all cell routes, removing voters until one is left.
 async fn the_cell(walk: &mut Walk, cell: &Cell, leader: usize) {
     let (leads, follows) = (&cell.voters[leader], &cell.voters[(leader + 1) % 3]);
     let known = walk.cell(leads, "", true, "").await.json;

@@ -45,7 +45,7 @@ fn every_example_is_valid() {
     }
 }
 
-/// Whatever a client may send or get has a name that the description knows.
+/// Every header that a client may send or receive is in the OpenAPI description.
 #[test]
 fn every_header_of_ours_is_described() {
     use tidemark_protocol::headers;

@@ -1,4 +1,4 @@
-//! What the API answers is what its description says, and the other way round.
+//! The API's responses and its OpenAPI description match in both directions.
 
 mod answers;
 mod examples;

@@ -63,7 +63,7 @@ impl<'n> Shell<'n> {
     }
 }
 
-/// At stake: SQLite's own recipe for changing a table must keep the rows that refer to it.
+/// SQLite's own recipe for changing a table must keep the rows that refer to it.
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_and_counters_last_until_another_database_is_opened() {
     let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
@@ -95,7 +95,7 @@ async fn settings_and_counters_last_until_another_database_is_opened() {
     let want = "3 41/2 foreign_keys 0 0 foreign_keys 1";
     assert_eq!(shell.prints(script).await, want);
 
-    // Programs read D1's account of a write, with the rows that a cascade deleted.
+    // JSON output has D1's `meta`, whose `changes` includes the rows that a cascade deleted.
     let delete = "DELETE FROM users WHERE id = 1";
     let output = shell.pipe(&["--json"], delete).await;
     let document: Value = serde_json::from_slice(&output.stdout).expect("one document");
@@ -137,7 +137,7 @@ async fn script_has_transactions_and_stops_at_its_first_error() {
     assert_eq!(shell.prints(count).await, "29");
 }
 
-/// At stake: the second half of a transaction must not be committed without the first.
+/// The second half of a transaction must not be committed without the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_that_the_node_took_away_is_reported() {
     let cluster = Cluster::start(node_program(), &[]).await;
@@ -234,7 +234,7 @@ async fn own_dump_loads_whole_or_not_at_all() {
     let script = format!("{framed}{IN_LIBRARY}");
     assert_eq!(copy.prints(&script).await, "2501 2502 2 7");
 
-    // A short one of plain tables runs on the connection.
+    // A short dump of plain tables runs directly on the shell's connection.
     let short = "PRAGMA defer_foreign_keys=TRUE;\nCREATE TABLE c(p REFERENCES p);\n\
         CREATE TABLE p(id INTEGER PRIMARY KEY);\nINSERT INTO c VALUES(1);\nINSERT INTO p VALUES(1);\n";
     let copy = Shell::create(&cluster.primary, "short").await;
@@ -265,7 +265,7 @@ async fn dump_of_sqlite3_loads_whole_or_not_at_all() {
     let script = format!(".read {}\n{IN_LIBRARY}", path.display());
     assert_eq!(copy.prints(&script).await, "2501 2502 2 7");
 
-    // Without its first line it is a script, which cannot write to the schema.
+    // Without its first line the dump counts as an ordinary script, which cannot write to `sqlite_schema`.
     let (_, script) = dump.split_once("foreign_keys=OFF;").expect("a first line");
     let copy = Shell::create(&cluster.primary, "headless").await;
     let script = format!("PRAGMA foreign_keys=0;{script}");

@@ -1,4 +1,4 @@
-//! The shell at a pseudo-terminal, with somebody who types and reads.
+//! Drives the shell through a pseudo-terminal.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -24,12 +24,12 @@ pub(super) struct Terminal {
     keyboard: File,
     screen: Arc<Mutex<Vec<u8>>>,
     process: Child,
-    /// Bytes of the screen that were looked at.
+    /// The number of output bytes that earlier waits have consumed.
     seen: usize,
 }
 
 impl Terminal {
-    /// Starts the program there. `home` gets its history.
+    /// Starts the program on a new pseudo-terminal. Its history file goes to `home`.
     pub(super) fn start(words: &[&str], home: &Path) -> Self {
         Self::with_pager(PAGER, words, home)
     }
@@ -55,7 +55,7 @@ impl Terminal {
         command.env("PAGER", pager);
         command.stdin(open()).stdout(open()).stderr(open());
         let process = command.spawn().expect("start the program");
-        // What it holds of the other end would keep the terminal open.
+        // The command's handles to the slave side would keep the terminal open.
         drop(command);
 
         let keyboard = File::from(master);
@@ -64,7 +64,7 @@ impl Terminal {
         let shown = Arc::clone(&screen);
         std::thread::spawn(move || {
             let mut piece = [0; 4096];
-            // It fails when the program has ended.
+            // The read fails when the program has exited.
             while let Ok(length @ 1..) = output.read(&mut piece) {
                 let mut shown = shown.lock();
                 shown.extend_from_slice(&piece[..length]);
@@ -82,14 +82,14 @@ impl Terminal {
         self.keyboard.write_all(keys.as_bytes()).expect("type");
     }
 
-    /// Waits until this appears behind what was seen before.
+    /// Waits until `text` appears after the output that was already matched.
     pub(super) async fn shows(&mut self, text: &str) {
         let what = format!("the terminal shows {text:?}");
         let seen = wait::soon(&what, async || self.finds(text)).await;
         self.seen = seen;
     }
 
-    /// Presses Tab until what is typed becomes this: names are learnt beside the prompt.
+    /// Presses Tab until the input completes to `text`. The shell loads names in the background.
     pub(super) async fn completes(&mut self, text: &str) {
         let what = format!("Tab makes {text:?}");
         let seen = wait::soon(&what, async || {
@@ -122,7 +122,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // It has ended by itself unless the test failed.
+        // The process has already exited, unless the test failed.
         let _ = self.process.kill();
         let _ = self.process.wait();
         if std::thread::panicking() {

@@ -1,8 +1,8 @@
-//! Files of statements with what they answer, in the form of sqllogictest: at the primary, and at a replica that
-//! hands writes on and reads by bookmark. The answers are SQLite's: the same files run against its program.
+//! Files of statements with what they answer, in the form of sqllogictest: at the primary, and at a replica that forwards writes and
+//! reads by bookmark. The answers are SQLite's: the same files run against `sqlite3`.
 //!
-//! In the files of `corpus/` every value is a literal of SQL and the type of a column is the class of its values.
-//! With `TIDEMARK_BLESS=1` the run against the program writes the answers anew.
+//! In the files of `corpus/` every value is a literal of SQL and the type of a column is the class of its values. With
+//! `TIDEMARK_BLESS=1` the run against `sqlite3` regenerates the answers.
 //!
 //! `TIDEMARK_SLT` names a file, or a folder of files, of the classic form in addition: there the type of a column
 //! says how values are written (`R` with three digits), each on a line of its own, and many of them as a hash.
@@ -21,7 +21,7 @@ use super::Engine;
 use super::engine::literal;
 use crate::node_program;
 
-/// Names files of others.
+/// The environment variable that names additional sqllogictest files.
 const VARIABLE: &str = "TIDEMARK_SLT";
 
 /// How values are written.
@@ -74,7 +74,7 @@ impl DB for Tested {
     }
 }
 
-/// The class of the values of each column; any, if there are several or none.
+/// Returns each column's storage class, or `Any` if its values have several or none.
 fn classes(rows: &[Vec<Value>]) -> Vec<DefaultColumnType> {
     let columns = rows.first().map_or(0, Vec::len);
     let class = |column: usize| {
@@ -95,7 +95,7 @@ fn classes(rows: &[Vec<Value>]) -> Vec<DefaultColumnType> {
     (0..columns).map(class).collect()
 }
 
-/// A value as the classic form has it.
+/// Formats a value in the classic sqllogictest format.
 fn declared((value, kind): (&Value, &DefaultColumnType)) -> String {
     let number = |text: &str| text.trim().parse::<f64>().unwrap_or(0.0);
     match (kind, value) {
@@ -117,14 +117,14 @@ fn declared((value, kind): (&Value, &DefaultColumnType)) -> String {
     }
 }
 
-/// A line has the values of a row, or one of them.
+/// Compares rows with the expected lines, each of which has either a whole row or one value.
 fn same(_: sqllogictest::Normalizer, rows: &[Vec<String>], lines: &[String]) -> bool {
     let whole = rows.iter().map(|row| row.join(" "));
     let single = rows.iter().flatten();
     whole.eq(lines.iter().map(String::as_str)) || single.eq(lines)
 }
 
-/// No rows are of no class.
+/// Compares column types. An empty result matches any types.
 fn same_types(found: &Vec<DefaultColumnType>, wanted: &Vec<DefaultColumnType>) -> bool {
     found.is_empty() || found == wanted
 }
@@ -134,7 +134,7 @@ fn unchanged(text: &String) -> String {
     text.clone()
 }
 
-/// Runs a file; says how many statements and queries it has.
+/// Runs a file, and returns its number of statements and queries.
 async fn run(file: &Path, engine: Engine, form: Form) -> usize {
     let form = Arc::new(Mutex::new(form));
     let mut engine = Some(engine);
@@ -214,7 +214,7 @@ fn all_files() -> Vec<(PathBuf, Form)> {
         .collect()
 }
 
-/// The corpus says what SQLite says.
+/// Checks the corpus's expected results against `sqlite3`.
 #[tokio::test(flavor = "multi_thread")]
 async fn corpus_is_answered_by_sqlite_as_written() {
     if !sqlite3::available() {
@@ -232,7 +232,7 @@ async fn corpus_is_answered_by_sqlite_as_written() {
     eprintln!("{count} statements and queries");
 }
 
-/// Writes the answers of the program into a file.
+/// Replaces a file's expected results with those of `sqlite3`.
 async fn bless(file: &Path) {
     let form = Arc::new(Mutex::new(Form::Literal));
     let mut runner = Runner::new(move || {
@@ -266,7 +266,7 @@ async fn corpus_is_answered_by_a_primary_as_by_sqlite() {
     run_all(&client, &client, &SessionStart::Primary).await;
 }
 
-/// Each reads by the bookmark of the one before it.
+/// Each statement carries the bookmark of the previous one.
 #[tokio::test(flavor = "multi_thread")]
 async fn corpus_is_answered_by_a_replica_as_by_sqlite() {
     let cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;

@@ -1,4 +1,4 @@
-//! Who is asked: the `sqlite3` program, or a node through the Rust client.
+//! The engines that run the corpus: the `sqlite3` program, or a node through the Rust client.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use tidemark_client::{Error, Session, Value};
 use tidemark_tests::sqlite3;
 
-/// An empty database somewhere.
+/// A database, initially empty, in `sqlite3` or on a node.
 pub(super) enum Engine {
     /// A process per statement, as a node keeps nothing of a connection from request to request.
     Program(TempDir),
@@ -14,11 +14,11 @@ pub(super) enum Engine {
     Node(Session),
 }
 
-/// What a statement came to: the rows of the last one of its text, or why it failed.
+/// The rows of a SQL text's last statement, or the error message.
 pub(super) type Answer = Result<Vec<Vec<Value>>, String>;
 
 impl Engine {
-    /// An empty database of the program, in memory's file system if there is one.
+    /// Creates an empty `sqlite3` database, on tmpfs if available.
     pub(super) fn program() -> Self {
         let memory = std::path::Path::new("/dev/shm");
         let directory = if memory.is_dir() {
@@ -42,7 +42,7 @@ impl Engine {
     }
 }
 
-/// A value as SQL has it: text in quotes, blobs in hexadecimal, reals with a point. On one line.
+/// Formats a value as a SQL literal on one line: text in quotes, blobs in hexadecimal, reals with a point.
 pub(super) fn literal(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),

@@ -25,13 +25,13 @@ pub(super) struct Span {
     /// Its trace, hexadecimal.
     pub(super) trace: String,
     pub(super) id: String,
-    /// Empty where it begins a trace.
+    /// The parent span's id; empty for a root span.
     pub(super) parent: String,
     pub(super) name: String,
-    /// What it says, as text.
+    /// The span's attributes, as text.
     pub(super) fields: BTreeMap<String, String>,
     pub(super) events: Vec<String>,
-    /// What its node says of itself.
+    /// The resource attributes of the node that sent the span.
     pub(super) resource: BTreeMap<String, String>,
 }
 

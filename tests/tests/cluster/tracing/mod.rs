@@ -1,4 +1,4 @@
-//! A request's way through the nodes, as a collector of spans is told it.
+//! Checks the spans that a collector receives as a request passes through the nodes.
 
 mod collector;
 
@@ -37,7 +37,7 @@ async fn insert(api: &Api, trace: &str, is_kept: bool) {
         .await;
 }
 
-/// The one span of this name below `above`.
+/// The only span named `name` whose parent is `above`.
 fn below<'s>(spans: &'s [Span], above: &str, name: &str) -> &'s Span {
     let mut found = spans
         .iter()
@@ -48,7 +48,7 @@ fn below<'s>(spans: &'s [Span], above: &str, name: &str) -> &'s Span {
     }
 }
 
-/// Who looks for a slow write finds, from the client's own span down, which node it was at and what it waited for.
+/// The trace under the client's span shows which nodes a write passed, and what it waited for.
 #[tokio::test]
 async fn write_by_way_of_a_replica_is_one_trace_over_both_nodes() {
     let (collector, cluster) = started(&[]).await;
@@ -85,7 +85,7 @@ async fn write_by_way_of_a_replica_is_one_trace_over_both_nodes() {
     assert_eq!(write.fields["db"], at_primary.fields["db"]);
     assert!(write.fields.contains_key("term"), "{write:?}");
     assert!(write.fields.contains_key("position"), "{write:?}");
-    // A request without a session is for the primary, whatever it does.
+    // A request without a session is always forwarded to the primary.
     assert_eq!(at_replica.fields["forwarded"], "contract");
     assert_eq!(at_replica.fields["http.response.status_code"], "200");
     let nodes = [at_replica, at_primary].map(|span| &span.resource);
@@ -102,7 +102,7 @@ async fn write_by_way_of_a_replica_is_one_trace_over_both_nodes() {
     );
 }
 
-/// A client that keeps one trace in a thousand decides that for all nodes.
+/// The client's sampling decision applies on all nodes.
 #[tokio::test]
 async fn trace_is_kept_where_its_client_says_so_whatever_the_share() {
     let (collector, cluster) = started(&["--otlp-ratio", "0"]).await;
@@ -121,7 +121,7 @@ async fn trace_is_kept_where_its_client_says_so_whatever_the_share() {
     assert_eq!(collector.all(), collector.of(LATER).len());
 }
 
-/// What a session waits for at a replica is the thing to look at when its reads are slow.
+/// A replica's wait for a bookmark gets its own span, because it can explain a session's slow reads.
 #[tokio::test]
 async fn wait_for_a_bookmark_is_a_span() {
     let (collector, cluster) = started(&[]).await;

@@ -1,4 +1,4 @@
-//! Databases as applications leave them go out and in: by the program in every format, and by `GET dump`.
+//! Exports and imports typical application databases: with the CLI in every format, and with `GET dump`.
 
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cluster, Place, sqlite3};
@@ -6,7 +6,7 @@ use tidemark_tests::{Api, Cluster, Place, sqlite3};
 use super::commands::{fails, rows, works};
 use crate::node_program;
 
-/// Asks a copy for what identifies the original.
+/// Reads the header fields, content and object names that a copy must share with its original.
 async fn identity(api: &Api, database: &str) -> Value {
     let sql = "SELECT user_version, application_id, (SELECT title FROM book) AS title, \
                (SELECT group_concat(name, ' ' ORDER BY name) FROM sqlite_schema) AS names \

@@ -1,4 +1,4 @@
-//! `tidemark import` and `tidemark export`: the program itself, with files as people have them.
+//! `tidemark import` and `tidemark export`: the program itself, with typical user files.
 
 use std::path::Path;
 
@@ -61,7 +61,7 @@ async fn commands_take_the_name_of_a_database_by_position() {
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_each_kind_go_in_and_come_out() {
     let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
-    // What it does not have itself it hands on.
+    // Use a replica, which forwards what it cannot serve locally.
     let node = &cluster.replicas[0];
     let api = cluster.primary.api();
     let folder = tempfile::tempdir().expect("make a directory");
@@ -94,7 +94,7 @@ async fn files_of_each_kind_go_in_and_come_out() {
         json!([{ "n": 4 }])
     );
 
-    // All of one state, in each form; and back.
+    // Export the same state in each format, and import it again.
     for name in [
         "out.sql",
         "out.sqlite",
@@ -156,7 +156,7 @@ async fn files_of_each_kind_go_in_and_come_out() {
     }
 }
 
-/// All or nothing, and the place in the user's own file.
+/// A failed import changes nothing, and reports the location in the user's file.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_that_fails_names_the_place_and_leaves_nothing() {
     let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
@@ -183,13 +183,13 @@ async fn import_that_fails_names_the_place_and_leaves_nothing() {
     api.query("shop", strict).ok().await;
     write("Stock.csv", "id,count\n1,\"\"\n");
     works(node, folder, &["import", "Stock.csv", "--database", "shop"]).await;
-    // What only the database finds wrong is on a line of the file too.
+    // Constraint violations are also reported with their line in the file.
     write("items.csv", "id,price\n1,2.5\n\n2,3\n1,4\n");
     for node in cluster.nodes() {
         let error = fails(node, folder, &["import", "items.csv", "--database", "shop"]).await;
         assert!(error.contains("items.csv, line 5: UNIQUE"), "{error}");
     }
-    // So is a row that refers to none, of a file that has no lines.
+    // A SQLite file has no lines, so a foreign key violation is reported by its row.
     if sqlite3::available() {
         let make = "CREATE TABLE p (id INTEGER PRIMARY KEY); CREATE TABLE c (id INTEGER PRIMARY KEY, \
             p REFERENCES p); INSERT INTO c VALUES (4, 5);";
@@ -223,7 +223,7 @@ async fn import_that_fails_names_the_place_and_leaves_nothing() {
     );
 }
 
-/// A file of another program goes in as it is, whatever its pages and its text are like.
+/// Another program's SQLite file imports unchanged, whatever its page size and text encoding.
 #[tokio::test(flavor = "multi_thread")]
 async fn sqlite_file_of_another_program_goes_in_as_it_is() {
     if !sqlite3::available() {

@@ -1,4 +1,4 @@
-//! A large branch is never lost, and no node ever shows it empty: one that the voters copy, and a pending one.
+//! A large branch is never lost or seen empty, whether the voters copy it or it is pending (has no pages yet).
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use super::{alone, restore_out_of};
 use crate::node_program;
 use crate::scenarios::PATIENCE;
 
-/// Where the leader is about to write the content of a pending branch. While it holds that back, new branches are pending.
+/// The fail point before the leader writes a pending branch's content. While it is set, new branches stay pending.
 pub(crate) const BEFORE_FILL: &str = "primary::before_fill";
 const HOLD_BACK: Point = Point::Set {
     name: BEFORE_FILL,
@@ -18,10 +18,10 @@ const LET_COME: Point = Point::Set {
     name: BEFORE_FILL,
     actions: "off",
 };
-/// More than a branch has that goes through the log.
+/// Makes a database too large to be branched through the Raft log.
 const LARGE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES ('first'); \
                      CREATE TABLE large AS SELECT zeroblob(17000000) AS content";
-/// An empty database answers it as well.
+/// A query that also succeeds on an empty database.
 const TABLES: &str = "SELECT count(*) AS tables FROM sqlite_schema";
 const VALUES: &str = "SELECT group_concat(v) AS v FROM t";
 const INSERT: &str = "INSERT INTO t VALUES ('own')";
@@ -67,7 +67,7 @@ async fn has_content(node: &Node) -> Option<bool> {
     Some(copy.position.seq.0 > 0)
 }
 
-/// What is at stake: a branch that was acknowledged is seen empty at some node, or is lost with its leader.
+/// An acknowledged branch must not appear empty at any node, or be lost with its leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_branch_is_empty_at_no_node_and_completed_by_the_next_leader() {
     let mut cell = Cell::start(node_program()).await;
@@ -117,7 +117,7 @@ async fn pending_branch_is_empty_at_no_node_and_completed_by_the_next_leader() {
     cell.voters[leader].dies_at(BEFORE_FILL, wait::SOON).await;
     let successor = cell.successor(leader).await;
     assert_eq!(has_content(&cell.voters[successor]).await, Some(false));
-    // Either of the two may lead from here on: a voter that is late with a large write leaves no majority.
+    // Either surviving voter may lead from here on: if one is slow with the large write, the leader loses its majority.
     let alive: Vec<_> = cell.members().filter(|at| *at != leader).collect();
     for at in &alive {
         cell.voters[*at].set_point(&LET_COME).await;
@@ -146,7 +146,7 @@ async fn pending_branch_is_empty_at_no_node_and_completed_by_the_next_leader() {
     }
 }
 
-/// What is at stake: a branch never gets its content, because the one voter that has its origin does not lead.
+/// A branch must get its content even if the only voter with its origin state is a follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_without_the_origin_hands_over_to_a_voter_that_has_it() {
     let layout = Layout {
@@ -185,7 +185,7 @@ async fn leader_without_the_origin_hands_over_to_a_voter_that_has_it() {
     assert_eq!(read.rows()[0]["v"], "first");
 }
 
-/// What is at stake: every node is lost while a branch has its name alone.
+/// Every node is lost while a branch has a name but no pages. The branch must still be restored.
 #[tokio::test(flavor = "multi_thread")]
 async fn branch_without_its_content_is_restored_from_its_origin() {
     let mut cell = alone().await;
@@ -230,7 +230,7 @@ fn kept(voter: &Node, uuid: &str, kind: &str) -> usize {
         .count()
 }
 
-/// What is at stake: the log lacks the content, so a voter that was away has an empty branch, or one without a past.
+/// A branch's content is not in the log, yet a voter that was down must get both its content and its history.
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_copy_a_branch_and_one_that_was_away_fetches_it() {
     let mut cell = Cell::start(node_program()).await;
@@ -295,7 +295,7 @@ async fn voters_copy_a_branch_and_one_that_was_away_fetches_it() {
     cell.verified(wait::SOON).await;
 }
 
-/// What is at stake: a crash leaves files of a branch that never got its name, or all nodes are lost after it got it.
+/// Covers a crash that leaves files of a branch before it is registered, and the loss of all nodes after it is.
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_that_a_crash_cut_short_is_removed_and_a_whole_one_is_recovered() {
     const BEFORE_INSTALL: &str = "primary::before_install";
@@ -336,7 +336,7 @@ async fn copy_that_a_crash_cut_short_is_removed_and_a_whole_one_is_recovered() {
     .await;
 
     let uuid = branch(node).await["uuid"].clone();
-    // The log has no page of it, so only the history can repair it.
+    // Corrupt the branch. The log has none of its pages, so only the history can repair it.
     node.kill();
     let file = data.join(format!("databases/{}/main.db", super::text(&uuid)));
     let mut bytes = std::fs::read(&file).expect("the branch's file");
@@ -368,7 +368,7 @@ async fn copy_that_a_crash_cut_short_is_removed_and_a_whole_one_is_recovered() {
             .len()
             > 17_000_000
     );
-    // A voter that was away has only the parent and the log.
+    // Simulate a voter that was down: it has only the parent database and the log.
     for folder in ["databases", "archive"] {
         std::fs::remove_dir_all(lost.join(folder).join(super::text(&uuid))).expect("the branch");
     }

@@ -53,7 +53,7 @@ impl Bucket {
         format!("{scheme}://{}", self.address)
     }
 
-    /// The variables that lead a program to this bucket.
+    /// The environment variables that point a program to this bucket.
     pub(super) fn variables(&self, scheme: &str) -> Vec<(String, String)> {
         let variables = [
             ("AWS_ACCESS_KEY_ID", "mock"),
@@ -109,7 +109,7 @@ impl axum::serve::Listener for Front {
     }
 }
 
-/// Every object is listed as written in 2020, so the copier finds all batches old enough to remove.
+/// Handles an S3 request. All objects are dated 2020, so the uploader finds all batches old enough to remove.
 async fn answer(
     State(content): State<Arc<Mutex<Content>>>,
     Query(query): Query<BTreeMap<String, String>>,

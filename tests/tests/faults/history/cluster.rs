@@ -1,4 +1,4 @@
-//! A cluster that lost every node begins again, out of a copy of the history.
+//! Restores a cluster that lost every node from a copy of its history.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,7 @@ use crate::node_program;
 /// Rows that are in the history for certain when the nodes die.
 const KEPT: usize = 5;
 
-/// What is at stake: with every disk gone, all is back but the last seconds, and goes on; and one of the old disks, found
-/// again, changes nothing any more.
+/// After all disks are lost, a restore recovers all but the last seconds. An old disk that reappears changes nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_begins_again_without_any_of_its_nodes() {
     let layout = Layout {
@@ -56,7 +55,7 @@ async fn cluster_begins_again_without_any_of_its_nodes() {
     let made = "CREATE TABLE t(n INTEGER PRIMARY KEY)";
     cell.voters[0].api().query("unwritten", made).ok().await;
 
-    // The new cell grows, though its log does not have what it began with.
+    // A voter can join the restored cell, although the log lacks the initial state.
     cell.join(0, None);
     cell.voters[1].ready().await;
     cell.all_vote(wait::SOON).await;
@@ -79,7 +78,7 @@ async fn cluster_begins_again_without_any_of_its_nodes() {
     assert_eq!(count(&cell.replicas[0], &new).await, rows + 1);
 }
 
-/// The history of a second cell is from before the database left it. The cell gives it up again, and still has its past.
+/// A second cell is restored from before a database moved away. It gives up ownership again, and keeps that history.
 #[tokio::test(flavor = "multi_thread")]
 async fn second_cell_begins_again_from_a_history_that_lacks_a_move() {
     let mut cluster = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
@@ -139,7 +138,7 @@ async fn add(node: &Node) -> String {
     node.api().query("shop", insert).ok().await.bookmark()
 }
 
-/// Rows as of this bookmark or later. None of them is missing in between.
+/// Counts the rows at `bookmark` or later, and checks that their numbers have no gap.
 async fn count(node: &Node, bookmark: &str) -> usize {
     let sql = "SELECT count(*) AS rows, coalesce(max(n) + 1, 0) AS next FROM t";
     let read = node.api().query("shop", sql).bookmark(bookmark).ok().await;
@@ -149,7 +148,7 @@ async fn count(node: &Node, bookmark: &str) -> usize {
     usize::try_from(rows).expect("few rows")
 }
 
-/// As [`add`], and waits until that state can be had from the files, as it is within seconds.
+/// Like [`add`], but also waits until the write is in the archive files, which takes seconds.
 async fn add_to_history(node: &Node) -> String {
     let written = async || {
         let api = node.api();

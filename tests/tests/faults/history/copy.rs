@@ -1,4 +1,4 @@
-//! A copy of the history elsewhere is all that is left when the machine is gone.
+//! Restores from a remote backup after the machine is lost.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use tidemark_tests::{Api, Node, Reply, wait};
 use super::restore_out_of;
 use crate::node_program;
 
-/// Waits until a copy leads to this state of the database.
+/// Waits until the state at `bookmark` can be restored from the backup.
 async fn has(place: &Path, told: &[&str], bookmark: &str) {
     let wanted = [told, &["--database", "shop", "--at", bookmark]].concat();
     wait::soon("the copy has the bookmark", async || {
@@ -35,8 +35,8 @@ async fn create_bound(node: &Node, name: &str) {
     assert_eq!(created.status, 200, "{}", created.text);
 }
 
-/// The new cluster copies to the same places, and of two copies there the later one counts. Nobody has any of it without the key,
-/// and no cluster begins without the databases that are in a place of their own.
+/// The restored cluster backs up to the same stores, and the newer of two backups wins. A restore needs the key, and fails without
+/// the databases that have a separate store.
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_begins_again_out_of_a_copy_elsewhere() {
     let home = tempfile::tempdir().expect("a directory");
@@ -82,7 +82,7 @@ async fn cluster_begins_again_out_of_a_copy_elsewhere() {
     }
 }
 
-/// At stake: a jurisdiction without a store of its own is in no backup, or goes to the general store without a word.
+/// A jurisdiction without its own store must still be backed up, but not silently to the general store.
 #[tokio::test(flavor = "multi_thread")]
 async fn jurisdiction_without_a_store_goes_to_the_general_one_with_a_warning() {
     let home = tempfile::tempdir().expect("a directory");
@@ -93,7 +93,7 @@ async fn jurisdiction_without_a_store_goes_to_the_general_one_with_a_warning() {
     node.ready().await;
     create_bound(&node, "shop").await;
     let written = node.api().query("shop", "CREATE TABLE t(v)").ok().await;
-    // The first upload does not wait.
+    // Restart, because the first upload after a start is immediate.
     node.stop().await;
     node.add_arguments(["--backup".to_owned(), place.clone()]);
     node.start();

@@ -48,13 +48,13 @@ async fn history_becomes_sqlite_files() {
     assert_eq!(value(&folder.join(format!("{uuid}.db"))), "two");
 }
 
-/// `tidemark restore`, out of the history of a node.
+/// Runs `tidemark restore` on a node's archive.
 fn run(node: &Node, folder: &Path, more: &[&str]) {
     let restored = restore_out_of(&node.data().join("archive"), folder, more);
     restored.unwrap_or_else(|said| panic!("{more:?}: {said}"));
 }
 
-/// The one value in a file, by SQLite's own word, if it is installed.
+/// Reads the only value in a database file, with `sqlite3` if it is installed.
 fn value(file: &Path) -> String {
     if sqlite3::available() {
         let checked = "PRAGMA integrity_check; SELECT v FROM t;";

@@ -81,7 +81,7 @@ async fn generation(api: &Api, database: &str) -> u64 {
     info["current_generation"].as_u64().expect("a generation")
 }
 
-/// An embedded replica that is up to date in this generation of another database, or of a lost cell, is refused.
+/// Checks that a sync request is rejected if its generation belongs to another database or to a lost cell.
 async fn check_refused(api: &Api, database: &str, generation: u64) {
     let path = format!("/db/{database}/sync/{generation}/1/129");
     let reply = api.get(&path).await.expect("the node answers");
@@ -100,7 +100,7 @@ async fn past_outlives_two_restores() {
     api.create("empty").await;
     let gone = deleted(&api).await;
     let mut states = vec![set(&api, 1).await, set(&api, 2).await];
-    // The restore abandons these.
+    // The restore discards the following writes.
     states.push(set(&api, 3).await);
     let fill = |value| format!("CREATE TABLE t AS SELECT {value} AS v");
     let late = api.create("late").await;
@@ -135,7 +135,7 @@ async fn past_outlives_two_restores() {
     let body = json!({ "name": "branch", "bookmark": states[0].bookmark });
     ask(&api, Method::POST, "shop/branch", body.to_string()).await;
     check_present(&api, "branch", 1).await;
-    // The first of these has the content of the present state.
+    // The first state restored here has the same content as the current one.
     for state in states.iter().rev() {
         let done = restored(&third, "shop", &format!("bookmark={}", state.bookmark)).await;
         assert!(text(&done["bookmark"]) > state.bookmark.as_str());
@@ -156,7 +156,7 @@ async fn undeletion_ignores_a_restore_that_was_given_up() {
     set(&api, 2).await;
     ask(&api, Method::DELETE, &uuid, String::new()).await;
     for (name, at) in [("second", too_early), ("third", now().await)] {
-        // Only the log has the last transactions then.
+        // After a kill, only the log has the last transactions.
         node.kill();
         let (from, flags) = (node.data(), ["--at", &at, "--accept-loss"]);
         node = voter(home.path(), name);
@@ -193,7 +193,7 @@ async fn embedded_replica_of_another_database_or_of_a_lost_cell_is_refused() {
             check_refused(&api, database, lost + later).await;
         }
     }
-    // The new ranges outlive a restart.
+    // The new ranges of generation numbers survive a restart.
     let begun = generation(&api, "empty").await;
     new.kill_and_restart().await;
     assert_eq!(generation(&new.api(), "empty").await, begun + 2);

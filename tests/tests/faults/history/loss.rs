@@ -1,4 +1,4 @@
-//! Three voters and a replica lose their disks under load. The copy of the history is all that is left.
+//! Three voters and a replica lose their disks under load. The backup is all that is left.
 
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
@@ -7,7 +7,7 @@ use tidemark_tests::{Cell, Load, Node, Seed, Workload, wait};
 
 use crate::node_program;
 
-/// Time for several copies, which are made every 10 s.
+/// Time for several backup uploads, which run every 10 s.
 const COPY_WAIT: Duration = Duration::from_secs(90);
 
 pub(crate) async fn all_is_back_but_the_last_seconds(place: &str, variables: &[(String, String)]) {

@@ -1,4 +1,4 @@
-//! Time travel as tools use it, at any node, and over everything that happens to nodes.
+//! Time travel through the API, at any node and across node failures.
 
 pub(crate) mod branch;
 mod bucket;
@@ -20,7 +20,7 @@ use tidemark_tests::{Api, Cell, Cluster, Layout, Node, Reply, wait};
 
 use crate::node_program;
 
-/// As wrangler and the SDKs send it: a body that is empty, and a type for it.
+/// Sends a restore request as wrangler and the SDKs do: with a content type and an empty body.
 async fn restore(node: &Node, database: &str, to: &str) -> Reply {
     let api = Api::new(&node.url());
     let path = Api::path(&format!("{database}/time_travel/restore?{to}"));
@@ -35,7 +35,7 @@ async fn restored(node: &Node, database: &str, to: &str) -> Value {
     reply.json["result"].clone()
 }
 
-/// `tidemark restore`. The error is what it said.
+/// Runs `tidemark restore`. On failure, returns its error output.
 fn restore_out_of(archive: &Path, into: &Path, more: &[&str]) -> Result<(), String> {
     let ran = Command::new(node_program())
         .arg("restore")
@@ -54,7 +54,7 @@ fn text(value: &Value) -> &str {
     value.as_str().expect("a text")
 }
 
-/// What is at stake: a mistake is undone on every copy, by whichever node is asked, and a successor knows the same past.
+/// A restore requested at any node must reach every copy, and the next leader must have the same history.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_at_any_node_reaches_every_copy_and_outlives_the_leader() {
     let mut cell = Cell::start(node_program()).await;
@@ -72,7 +72,7 @@ async fn restore_at_any_node_reaches_every_copy_and_outlives_the_leader() {
         .await
         .bookmark();
 
-    // The past can be looked at first.
+    // The past state can be queried before it is restored.
     let past = good.parse().expect("a bookmark");
     let shop = Cluster::client(&cell.replicas[0]).database("shop");
     let read = shop.prepare("SELECT v FROM t").at(past).all::<i64>().await;
@@ -94,7 +94,7 @@ async fn restore_at_any_node_reaches_every_copy_and_outlives_the_leader() {
     }
     cell.verified(wait::SOON).await;
 
-    // Another database begins with the same state, and is there for every node at once: none shows it empty.
+    // A branch of the same state is immediately readable at every node: none shows it empty.
     let branch = client.branch_database("shop", "copy", Some(past)).await;
     assert_eq!(branch.expect("a branch").num_tables, Some(1));
     for node in cell.nodes() {
@@ -170,7 +170,7 @@ async fn deleted_database_comes_back_with_its_rows() {
     assert_eq!(ask(Method::POST, nobody).await.status, 404);
 }
 
-/// A kill takes away what waited to be written to the history; the log gives it back.
+/// A kill loses the history that was still buffered. Replaying the log recovers it.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_state_outlives_kills() {
     let mut cell = alone().await;

@@ -1,4 +1,4 @@
-//! The copy of the history in stores that refuse things. At stake: a backup that has stopped, and nobody knows.
+//! Backups to stores that reject some requests. A backup must never stop unnoticed.
 
 use std::path::Path;
 use std::process::Command;
@@ -62,7 +62,7 @@ async fn write(node: &Node) -> String {
     written.bookmark()
 }
 
-/// Restarts the node, which then copies at once, and waits until `restore` finds this state in the bucket.
+/// Restarts the node, which then uploads immediately, and waits until `restore` finds this state in the bucket.
 async fn comes_back(node: &mut Node, bookmark: &str, flags: &[String]) {
     node.stop().await;
     node.start();
@@ -152,7 +152,7 @@ async fn voter_starts_while_its_store_fails_and_restarts_while_it_refuses() {
     shows(&node, STOPPED, |stopped| stopped == 0.0).await;
     node.kill();
 
-    // Another place has to prove itself again.
+    // A changed endpoint is checked at the start like a new store.
     bucket.set_rule(|_, _| Some(DENIED));
     node.variables = bucket.variables("https");
     is_refused(&mut node, &["--tls-ca or AWS_CA_BUNDLE"]).await;

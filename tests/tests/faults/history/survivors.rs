@@ -1,4 +1,4 @@
-//! The cell is lost, and a replica holds the only copy of some writes. Whatever comes up in the cell's place, that copy stays.
+//! The cell is lost, and a replica holds the only copy of some writes. That copy must survive whatever replaces the cell.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -127,7 +127,7 @@ async fn replica_outlives_an_empty_primary_and_exports_what_it_has() {
     assert_refuses(replica, "another cluster").await;
     replica.kill_and_restart().await;
     replica.ready().await;
-    // Perhaps before the replica has met the stranger again.
+    // This write may arrive before the replica has reconnected to the unrelated primary.
     let early = replica
         .api()
         .query("shop", "INSERT INTO t VALUES ('astray')");
@@ -160,7 +160,7 @@ async fn replica_outlives_an_empty_primary_and_exports_what_it_has() {
         assert_eq!(dump.expect("an answer").status, 503, "{newest:?}");
     }
 
-    // The operator has it join the new cluster.
+    // The operator moves the replica's data aside, so that it joins the new cluster.
     replica.stop().await;
     std::fs::rename(replica.data(), replica.data().with_file_name("former")).expect("move it away");
     start(replica).await;
@@ -173,7 +173,7 @@ async fn replica_outlives_an_empty_primary_and_exports_what_it_has() {
     );
 }
 
-/// The old copy has written more than it lost before the replica meets it, so its position is the later one.
+/// The primary on the old disk writes more than it lost before the replica reconnects, so it has the higher position.
 #[tokio::test(flavor = "multi_thread")]
 async fn primary_on_an_old_copy_of_its_disk_is_refused_until_the_right_disk_is_back() {
     let (mut cell, _) = cell().await;
@@ -189,7 +189,7 @@ async fn primary_on_an_old_copy_of_its_disk_is_refused_until_the_right_disk_is_b
     for _ in 0..3 {
         write(voter, "shop", "other").await;
     }
-    // Only its history can tell now.
+    // After a restart, only the voter's history can reveal the divergence.
     voter.stop().await;
     start(voter).await;
     start(&mut cell.replicas[0]).await;
@@ -203,7 +203,7 @@ async fn primary_on_an_old_copy_of_its_disk_is_refused_until_the_right_disk_is_b
     voter.stop().await;
     voter.lose_disk();
     std::fs::rename(right, voter.data()).expect("put the right disk in");
-    // The replica may have seen the later term of the old copy.
+    // Start twice to raise the term: the replica may have seen a later term from the old disk.
     start(voter).await;
     voter.stop().await;
     start(voter).await;
@@ -273,7 +273,7 @@ async fn restore_sets_newer_copies_aside_and_calls_their_bookmarks_lost() {
         .databases;
 
     lose_and_restore(&mut cell.voters[0], &backup).await;
-    // More than was lost, so that no sequence number tells.
+    // Write more than was lost, so that sequence numbers do not reveal the loss.
     api.query("blank", TABLE).ok().await;
     for _ in 0..3 {
         add(&cell, "shop", "new").await;
@@ -318,7 +318,7 @@ async fn restore_sets_newer_copies_aside_and_calls_their_bookmarks_lost() {
     }
 }
 
-/// The restored line has more writes than the replica's, so every sequence number of the replica is below the end.
+/// The restored fork has more writes than the replica's, so sequence numbers alone do not reveal the divergence.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_of_another_line_sets_the_copy_aside_and_calls_its_bookmarks_lost() {
     let (mut cell, shared) = cell().await;

@@ -1,4 +1,4 @@
-//! An undeleted database has the past that it had.
+//! An undeleted database keeps its history.
 
 use std::time::{Duration, SystemTime};
 

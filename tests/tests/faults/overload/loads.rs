@@ -24,9 +24,9 @@ pub(super) const NOISY: [&str; 3] = ["noisy-0", "noisy-1", "noisy-2"];
 pub(super) const QUIET: &str = "quiet";
 /// Each write that is checked adds its number to `marks`.
 pub(super) const TABLES: &str = "CREATE TABLE marks (n INTEGER PRIMARY KEY); CREATE TABLE bulk (v)";
-/// The test does not ask how long an answer takes.
+/// A long deadline, because the test does not check latency.
 const DEADLINE: (&str, &str) = ("tidemark-deadline", "120s");
-/// How long a client keeps what it does not read.
+/// How long a client keeps a connection open without reading.
 const IDLE: Duration = Duration::from_secs(3);
 
 pub(super) struct Noise {
@@ -39,7 +39,7 @@ pub(super) struct Noise {
 struct Record {
     /// The number of answers by load and outcome.
     counts: BTreeMap<(&'static str, &'static str), usize>,
-    /// One answer that is not allowed, for each load and beginning of its text.
+    /// One sample of a disallowed response, for each load and message prefix.
     wrong: BTreeMap<(&'static str, String), String>,
     acknowledged: BTreeMap<String, BTreeSet<u64>>,
     /// The dumps whose connection broke after the status 200.
@@ -222,7 +222,7 @@ impl Load<'_> {
                     .insert((self.name, beginning.collect()), text.clone())
                     .is_none()
                 {
-                    // A long run shows it at once.
+                    // Print immediately, so that a long run shows the failure before it ends.
                     eprintln!("{}: {text}", self.name);
                 }
                 "wrong"
@@ -264,7 +264,7 @@ impl Load<'_> {
         join_all((0..count).map(|_| self.write(statement.clone()))).await;
     }
 
-    /// Reads at the node that is asked.
+    /// Sends reads that the receiving node serves locally.
     async fn reads(&self, count: usize, body: Value) {
         let (path, body) = (
             Api::path(&format!("{}/raw", self.database)),

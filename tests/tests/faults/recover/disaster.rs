@@ -1,7 +1,7 @@
-//! Any voters, replicas and copies are lost, stale, moved, emptied or damaged. `tidemark recover` gets the rest, and a replica
-//! comes back afterwards. The checker demands:
+//! Any voters, replicas and backups are lost, stale, moved, emptied or damaged. `tidemark recover` gets the rest, and a replica comes
+//! back afterwards. The checker demands:
 //!
-//! 1. every write that a sound survivor has is there, and no row is wrong;
+//! 1. every write that an intact survivor has is there, and no row is wrong;
 //! 2. a write that only a damaged survivor has is there too, or the recovery is refused and names a loss;
 //! 3. the bookmark of every other write is refused as lost, at the new voter and at the replica;
 //! 4. no source has changed, and the replica has not dropped a write that only it has;
@@ -24,11 +24,11 @@ const AT_ONCE: usize = 3;
 const SECRET: [&str; 2] = ["--cluster-secret", "secret-of-the-new-cell"];
 const LOST_BOOKMARK: u64 = 7901;
 
-/// What the disaster does to a survivor. It may be stale besides.
+/// The damage done to a surviving directory, which may also be stale.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fate {
     Sound,
-    /// Its files were written in another order, and a copy is named as a plain folder.
+    /// The files were written in another order, and a backup is passed as a plain folder.
     Moved,
     Emptied,
     Flipped,
@@ -207,7 +207,7 @@ fn inject(
         if fate == Flipped {
             let filled = files.iter_mut().filter(|(_, bytes)| !bytes.is_empty());
             let (name, bytes) = random.choice(filled.collect::<Vec<_>>()).expect("a file");
-            // Headers and ends are small, and decide the most.
+            // Prefer bytes near the start and end: headers and trailers are small, but matter most.
             let length = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
             let near = random.usize(..length.min(200));
             let at = [near, length - 1 - near, random.usize(..length)][random.usize(..3)];
@@ -256,7 +256,7 @@ async fn kept_writes(world: &World, node: &Node, story: &str) -> Vec<bool> {
     kept
 }
 
-/// A session either reads its write, or is told that the write is lost.
+/// Checks that each write's bookmark either reads the write or is rejected as lost.
 async fn check_sessions(world: &World, node: &Node, kept: &[bool], story: &str) {
     let api = node.api();
     for (number, write) in world.writes.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Sources that look sound, and have writes that the recovered cell would lack.
+//! Recovery sources that look intact, but have writes that the recovered cell would lack.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +23,7 @@ fn cut_in_half(path: &Path) {
     std::fs::write(path, &bytes[..bytes.len() / 2]).expect("cut a file");
 }
 
-/// Runs `recover`, and demands this outcome and these words. Returns all that it said.
+/// Runs `recover`, and checks its outcome and that its output contains `says`. Returns the output.
 async fn assert_recovers(words: &[&Path], is_ok: bool, says: &str) -> String {
     let ran = tidemark([&[Path::new("recover")], words].concat()).await;
     assert!(ran.is_ok == is_ok && ran.said.contains(says), "{ran:?}");
@@ -72,7 +72,7 @@ async fn fork_within_an_epoch_is_a_named_loss() {
         said.lines().any(|it| it.contains("forked") && names(it)),
         "{said}"
     );
-    // Without the logs, the end of the short side lies within a block of the long one.
+    // Without the logs, the shorter fork ends within an archive block of the longer one.
     let histories = [(&short, "a"), (&long, "b")];
     let [a, b] = histories.map(|(data, name)| copy(&data.join("archive"), home, name));
     assert_recovers(&[&a, &b], false, "have forked").await;
@@ -120,7 +120,7 @@ async fn cut_files_and_unlisted_databases_are_named_losses() {
     std::fs::remove_dir_all(cut.join(&uuid)).expect("remove a folder");
     let said = assert_recovers(&[&cut], false, "shop: MISSING").await;
     assert!(said.contains("its files are missing"), "{said}");
-    // Earlier releases did not record the ends.
+    // Earlier releases did not write the file `ends`, which has each database's last position.
     std::fs::remove_file(cut.join("ends")).expect("remove a file");
     let unsure = home.join("unsure");
     let words = [&*cut, Path::new("--data"), &unsure];
@@ -160,7 +160,7 @@ async fn cut_files_and_unlisted_databases_are_named_losses() {
     let journal = std::fs::read(within.join("positions")).expect("a journal");
     std::fs::write(within.join("positions"), &journal[..24]).expect("cut the journal");
     assert_recovers(&[&ahead, &backup], false, "of no known position").await;
-    // Damage in pages is no later write.
+    // Corrupt pages must not be mistaken for a later write.
     std::fs::write(within.join("positions"), &journal).expect("write the journal");
     flip_bit(&within.join("main.db"), 200);
     let history = copy(&voter.data().join("archive"), home, "history");
@@ -181,7 +181,7 @@ async fn recoveries_get_epochs_of_their_own_and_an_unfinished_one_is_no_source()
     recover_into(&old, &second.data()).await;
     start(&mut second).await;
     second.stop().await;
-    // Nobody wrote in the epoch of the first.
+    // The first recovery's epoch has no writes, so nothing is lost.
     let said = assert_recovers(&[&first, &second.data()], true, "shop: ").await;
     let sources = said.lines().filter(|line| line.starts_with("source "));
     let epochs: Vec<_> = sources.map(|line| line.rsplit(' ').next()).collect();
@@ -274,7 +274,7 @@ async fn history_without_its_last_block_and_backup_without_its_last_batch_are_na
     );
 }
 
-/// At stake: the history of a branch comes from one backup, in which the part that it needs of its parent's was discarded.
+/// A branch's history may come from a backup that has already discarded the part of the parent's history that it needs.
 #[tokio::test(flavor = "multi_thread")]
 async fn branch_keeps_its_past_if_another_backup_has_more_of_its_parent() {
     let home = tempfile::tempdir().expect("a directory");
@@ -312,7 +312,7 @@ async fn branch_keeps_its_past_if_another_backup_has_more_of_its_parent() {
     first_upload(&archive, &store).await;
     voter.stop().await;
 
-    // With the present states at hand, nothing but the histories is fetched. The last of two equal backups gives the branch's.
+    // With the current database files available, only histories are fetched. The branch's comes from the last of two equal backups.
     let (present, new) = (home.join("present"), home.join("new"));
     std::fs::create_dir(&present).expect("make a folder");
     let databases = voter.data().join("databases");

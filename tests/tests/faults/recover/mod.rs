@@ -1,4 +1,4 @@
-//! `tidemark recover` and `tidemark restore` bring back all that is left, and name what is not.
+//! `tidemark recover` and `tidemark restore` recover all surviving data, and report what is lost.
 
 mod disaster;
 mod losses;
@@ -45,13 +45,13 @@ async fn start(node: &mut Node) {
     node.ready().await;
 }
 
-/// Waits until the voter's copy has everything that was committed until now.
+/// Waits until the voter's backup has everything that was committed until now.
 async fn copied(voter: &Node) {
     let now = UNIX_EPOCH.elapsed().expect("a clock").as_secs_f64();
     copied_until(voter, now).await;
 }
 
-/// Waits until the voter's copy has everything up to a time after this one, in seconds since 1970.
+/// Waits until the voter's backup is complete beyond `time`, in seconds since 1970.
 async fn copied_until(voter: &Node, time: f64) {
     let api = voter.api();
     wait::until("the history is copied", 3 * wait::SOON, async || {

@@ -59,7 +59,7 @@ async fn damage_in_a_history_and_a_torn_block_are_named_losses() {
     let (from, segment) = (text(&folder), folder.join(&name));
     let all = ["first", "second", "third"];
 
-    // In the header of the segment, of the second block, and of the last.
+    // Flip a bit in the header of the segment, of the second block, and of the last block.
     for offset in [30, ends[0] + 20, ends[1] + 40] {
         write_files(&folder, &sound);
         flip_bit(&segment, offset);
@@ -87,7 +87,7 @@ async fn copies_are_chosen_by_position_and_clusters_by_the_operator() {
     let folder = home.path().join("place");
     let place = format!("file://{}", folder.display());
     let words = ["primary", "--backup", &place];
-    // A start copies everything at once. Without the file `copy` it begins a new copy.
+    // A start uploads everything immediately. Without the file `copy`, it begins a new backup.
     let copy_anew = async |voter: &mut Node| {
         voter.stop().await;
         std::fs::remove_file(voter.data().join("archive/copy")).ok();
@@ -107,7 +107,7 @@ async fn copies_are_chosen_by_position_and_clusters_by_the_operator() {
     let ready = voter.api().get("/ready").await.expect("the node answers");
     let cluster = ready.header("tidemark-cluster").expect("its cluster");
     voter.stop().await;
-    // As after a move: the older copies have the newest times.
+    // Give the older backups the newest file times, as moving the folder might.
     write_files(&folder, &older);
     assert_restores(&place, &[], &["first", "second"]).await;
 

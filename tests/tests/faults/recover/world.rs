@@ -1,4 +1,4 @@
-//! A cluster that has run and was killed: the files of its nodes and copies at two moments, and the writes that each has.
+//! A cluster that has run and was killed: the files of its nodes and backups at two moments, and the writes that each has.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,15 +28,15 @@ pub(super) enum Kind {
     Copy,
 }
 
-/// The files of a node or a copy at one moment.
+/// The files of a node or a backup at one moment.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     pub(super) files: BTreeMap<PathBuf, Vec<u8>>,
-    /// It has at least so many of the first writes.
+    /// The files contain at least this many of the first writes.
     pub(super) has: usize,
 }
 
-/// A node or a copy.
+/// A node or a backup, with an earlier and a final snapshot of its files.
 #[derive(Debug)]
 pub(super) struct Survivor {
     pub(super) kind: Kind,
@@ -49,9 +49,9 @@ pub(super) struct World {
     pub(super) writes: Vec<Write>,
     /// The UUID of each database.
     pub(super) uuids: BTreeMap<&'static str, String>,
-    /// Three voters, two replicas, three copies.
+    /// Three voters, two replicas, three backups.
     pub(super) survivors: Vec<Survivor>,
-    /// The files of a second cell, which outlives the disaster. It gave `two` before the stale moment, and got `gone` after it.
+    /// The files of a second cell that survives. `two` moved out of it before the stale snapshot, and `gone` moved in after.
     pub(super) other_cell: Option<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
@@ -99,7 +99,7 @@ impl World {
             move_to(&api, "two", 0).await;
         }
         world.write(&cell, 4, 2).await;
-        // A stop persists the chains and the histories. The next start copies them.
+        // A stop persists the manifests and the histories. The next start uploads them.
         cell.stop().await;
         for (voter, place) in cell.voters.iter_mut().zip(&places) {
             voter.add_arguments(["--backup".to_owned(), format!("file://{}", place.display())]);
@@ -108,7 +108,7 @@ impl World {
         for voter in &cell.voters {
             copied_until(voter, 0.0).await;
         }
-        // A voter that lagged at the stop may have copied less.
+        // A voter that lagged at the stop may have uploaded less.
         let mut has = [0; 8];
         world.write(&cell, 6, 2).await;
         has[..5].fill(world.settle(&cell, cell.nodes()).await);
@@ -136,7 +136,7 @@ impl World {
         world.write(&cell, 4, 3).await;
         has[3] = world.settle(&cell, &cell.replicas[..1]).await;
         cell.replicas[0].kill();
-        // These are in two logs, and perhaps nowhere else.
+        // These writes are in two voters' logs, and perhaps nowhere else.
         world.write(&cell, 4, 3).await;
         for voter in (0..3).filter(|voter| *voter != follower) {
             has[voter] = world.writes.len();
@@ -232,7 +232,7 @@ async fn start(cell: &mut Cell) {
     }
 }
 
-/// Kills all nodes, and reads what they and the copies have.
+/// Kills all nodes, and snapshots their files and the backups.
 fn kill(cell: &mut Cell, places: &[PathBuf], has: [usize; 8]) -> Vec<Snapshot> {
     cell.nodes_mut().for_each(Node::kill);
     let folders = cell.nodes().map(Node::data).chain(places.iter().cloned());

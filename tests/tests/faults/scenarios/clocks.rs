@@ -1,5 +1,4 @@
-//! Wall clocks that jump while nodes run, forward and back, by seconds or years: nothing that anybody is promised rests on
-//! them.
+//! Wall clocks jump forward and back, by seconds or years, while nodes run. No guarantee may depend on them.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,12 +19,12 @@ const LOAD: Load = Load {
     transactors: 0,
     rest: Duration::from_millis(20),
 };
-/// Longer than a request is remembered.
+/// Longer than a request id is kept for deduplication.
 const AGE_S: i64 = 16 * 60;
 const HOURS_S: i64 = 5 * 3600;
 /// No write comes this close to a time that a test reads at.
 const MARGIN_MS: u64 = 200;
-/// How well a node's clock is known from outside.
+/// The tolerance when the test checks a node's clock.
 const INEXACT_S: i64 = 60;
 
 /// Sets the clock of a node, and waits until its SQL shows that.
@@ -75,7 +74,7 @@ async fn clocks_that_jump_break_no_promise() {
             .progress(random.usize(1..=PROGRESS), PATIENCE)
             .await;
         if round % 2 == 1 {
-            // Another's clock counts from now on.
+            // Change the leader, so that another voter's clock applies.
             workload.fault(Some(leader));
             cell.voters[leader].kill();
             cell.successor(leader).await;
@@ -89,8 +88,7 @@ async fn clocks_that_jump_break_no_promise() {
     cell.stop().await;
 }
 
-/// A client that was not answered tries again under the same id. Whatever the clocks did meanwhile, and whoever leads,
-/// that counts once.
+/// A retry under the same request id applies only once, despite clock jumps and leader changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_are_known_again_whatever_the_clocks_say() {
     let clocks = Clocks::new(node_program());
@@ -98,14 +96,14 @@ async fn retries_are_known_again_whatever_the_clocks_say() {
     let leader = cell.leader().await;
     write(&cell, leader, 1, "first").await;
 
-    // Its own clock jumps, with other writes before and after.
+    // The leader's clock jumps, with other writes before and after.
     for (n, ahead_s) in [(2, AGE_S), (4, -AGE_S), (6, 3 * AGE_S)] {
         write(&cell, leader, n, "before").await;
         set(&cell.voters[leader], ahead_s).await;
         write(&cell, leader, n + 1, "after").await;
         assert_known(&cell, leader, 1, "first").await;
     }
-    // Its successors' clocks are ahead of it, and of each other.
+    // Each new leader's clock is ahead of the previous leader's.
     let mut ahead_s = 3 * AGE_S;
     let mut last = leader;
     for n in [8, 9] {

@@ -1,8 +1,7 @@
-//! One voter of three that hears nobody, or that nobody hears: the follower must not disturb the others, the
-//! leader must not hold them up.
+//! One-way partitions of one voter of three. A partitioned follower must not disrupt the others, and a partitioned leader must not
+//! block them.
 //!
-//! A direction that is cut lets no new connection come about, as TCP has it; what flows over one that is
-//! there goes on in the other direction until somebody's deadline passes.
+//! With either direction cut, TCP cannot open new connections. Existing ones carry data the other way until a timeout.
 
 use tidemark_tests::{Layout, Links, wait};
 

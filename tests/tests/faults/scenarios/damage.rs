@@ -1,5 +1,5 @@
-//! Links that damage bytes, in both directions and at any place: the heads and the bodies of requests, the frames of
-//! WebSockets and what is in them. Nothing that was damaged is taken for what was sent, and all goes on.
+//! Links that corrupt bytes in both directions and anywhere: HTTP headers and bodies, WebSocket frames and payloads. No corrupt
+//! message is accepted, and the cluster keeps working.
 
 use std::num::NonZeroU64;
 
@@ -12,10 +12,10 @@ const RELAYED: Layout = Layout {
     replicas: 1,
     relays: true,
 };
-/// So many bytes are damaged, at least, before the ways are mended.
+/// At least this many bytes are corrupted before the links are repaired.
 const DAMAGED_MIN: u64 = 40;
-/// Bytes from one that is damaged to the next, on average, with which a cell goes on: more than a message has. With less,
-/// no message gets through that has all of what waits.
+/// A mean distance between corrupt bytes at which a cell still makes progress. It must exceed the message size, or a message with the
+/// whole backlog never gets through.
 const WORKABLE_BYTES: u64 = 20_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +52,7 @@ async fn nothing_that_is_damaged_between_voters_is_taken_for_what_was_sent() {
     cell.stop().await;
 }
 
-/// The stream, and what a replica hands on to the primary: requests of clients, and the answers to them.
+/// Covers the replication stream, and the forwarded requests and their responses.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_that_is_damaged_between_a_replica_and_its_primary_is_taken_for_what_was_sent() {
     let test =
@@ -71,7 +71,7 @@ async fn nothing_that_is_damaged_between_a_replica_and_its_primary_is_taken_for_
         let every = random.u64(2_000..50_000);
         let before = cell.links.damaged();
         cell.links.damage(NonZeroU64::new(every));
-        // The primary itself is not in question.
+        // Writes still make progress, because the primary itself is unaffected.
         workload.progress(PROGRESS, PATIENCE).await;
         let what = format!("bytes are damaged, one in {every}");
         wait::until(&what, PATIENCE, async || {
@@ -89,7 +89,7 @@ async fn nothing_that_is_damaged_between_a_replica_and_its_primary_is_taken_for_
     cell.stop().await;
 }
 
-/// How often nodes say that something is not what was sent.
+/// Counts the log lines in which nodes report a corrupt message.
 fn refusals<'n>(nodes: impl Iterator<Item = &'n Node>) -> usize {
     let words = ["has CRC", "is not what"];
     let of_node = |node: &Node| {

@@ -22,7 +22,7 @@ async fn five_voters_go_on_with_two_dead() {
         let first = cell.leader().await;
         workload.fault(Some(first));
         cell.voters[first].kill();
-        // At any time of the change of leader, or after it.
+        // Kill the second voter at a random time during or after the election.
         workload
             .progress(random.usize(0..=PROGRESS), PATIENCE)
             .await;

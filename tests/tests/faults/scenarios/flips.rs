@@ -29,7 +29,7 @@ const ALARMS: [&str; 4] = [
     "a copy has diverged",
     "do not fit this copy",
 ];
-/// Bytes around a flipped bit that tell whether the place was written again.
+/// The number of bytes at a flipped bit that are compared to detect an overwrite.
 const AROUND_BYTES: usize = 32;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,7 +63,7 @@ async fn check(test: &str, voters: usize) {
         };
         eprintln!("round {round}: {} at {}", flip.path.display(), flip.offset);
         let restarts = round >= 2 && (!flip.is_in_a_page_file() || random.u8(..8) == 0);
-        // There the write must not replace the damaged page before a read finds it.
+        // In the first two rounds, the write must not replace the corrupt page before a read finds it.
         let row = if round < 2 {
             ROWS - 1
         } else {
@@ -88,18 +88,18 @@ async fn check(test: &str, voters: usize) {
 enum Outcome {
     /// No database needed a repair: nothing depended on the bit, or the node had it elsewhere too.
     Unharmed,
-    /// It found a damaged copy and replaced it.
+    /// The node found a damaged copy and replaced it.
     Healed,
-    /// It ended and named the file. With the bit put back it went on.
+    /// The node exited and named the file. It ran again once the bit was restored.
     Stopped,
-    /// It refuses the database, and says why and what to do.
+    /// The node rejects requests for the database, with the cause and a remedy.
     Refused,
 }
 
 /// A cell with a replica, and what its databases must hold.
 struct Trial {
     cell: Cell,
-    /// The faces of the nodes, voters first.
+    /// The API clients of the nodes, voters first.
     apis: Vec<Api>,
     databases: Vec<Expected>,
 }
@@ -126,7 +126,7 @@ impl Trial {
             let uuid = api.create(name).await;
             let rows: Vec<_> = (0..ROWS).map(|id| text(id, 0)).collect();
             let sql = "CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v); REPLACE INTO t SELECT key, value FROM json_each";
-            // The padding makes it large enough for stored hashes.
+            // The padding makes the database large enough for its page hashes to be stored.
             let padding = "CREATE TABLE IF NOT EXISTS padding AS SELECT zeroblob(270000)";
             let sql = format!("{padding}; {sql}('{}')", json!(rows));
             let written = wait::until("a database is filled", PATIENCE, async || {
@@ -156,7 +156,7 @@ impl Trial {
         let node = self.cell.nodes().nth(victim).expect("a node");
         let main = node.database_file(&self.databases[0].uuid);
         let row = self.databases[0].rows[0].as_bytes();
-        // It must not move the page to the other file meanwhile.
+        // Freeze the node, so that it does not checkpoint the page during the search.
         node.freeze();
         let files = [main.with_file_name("main.db-wal"), main];
         let flip = files.iter().find_map(|path| {
@@ -184,7 +184,7 @@ impl Trial {
             let Some(path) = paths.and_then(|paths| random.choice(paths)) else {
                 continue;
             };
-            // The zeros at the end of a file are room for later. A file may also be empty, or gone by now.
+            // The zeros at the end of a file are preallocated space. A file may also be empty, or gone by now.
             let bytes = std::fs::read(&path).unwrap_or_default();
             let last = bytes.iter().rposition(|byte| *byte != 0);
             let flip = last.and_then(|last| Flip::at(&path, random.usize(..=last), random.u8(..8)));
@@ -221,7 +221,7 @@ impl Trial {
         wait::until("the node heals, stops or refuses", PATIENCE, async || {
             if let Some(status) = self.node(victim).ended() {
                 let log = self.node(victim).log();
-                // The program's last words, which may have several lines.
+                // The program's final error message, which may have several lines.
                 let last = log.rsplit("\ntidemark: ").next().unwrap_or_default();
                 assert_eq!(status.code(), Some(1), "{last}");
                 assert!(flip.is_named_in(last), "the cause is not named: {last}");
@@ -261,7 +261,7 @@ impl Trial {
                     let is_final = ["cannot repair it alone", "Put a sound copy back"]
                         .iter()
                         .any(|advice| refusal.contains(advice));
-                    // Only the lone voter has nobody to ask.
+                    // Only a single voter may refuse permanently, because it has no peer to repair from.
                     if is_final && self.cell.voters.len() == 1 && victim == 0 {
                         eprintln!("refused: {refusal}");
                         outcome = Outcome::Refused;
@@ -289,7 +289,7 @@ impl Trial {
             }
         }
         if !flip.is_in_a_page_file() {
-            // Otherwise a later round would meet two flipped bits, and know of one.
+            // Undo the flip, or a later round would have two flipped bits and expect one.
             flip.undo();
         }
         outcome
@@ -305,7 +305,7 @@ impl Trial {
         node.start();
     }
 
-    /// Sets one row, through the node at this place. The write builds on a page that has other rows.
+    /// Sets one row, through the node with index `at`. The write builds on a page that has other rows.
     async fn write(
         &mut self,
         database: usize,
@@ -418,12 +418,12 @@ struct Flip {
     path: PathBuf,
     offset: usize,
     bit: u8,
-    /// The bytes from there on, after the flip.
+    /// The bytes starting at `offset`, after the flip.
     around: Vec<u8>,
 }
 
 impl Flip {
-    /// Flips it. `None`: the file no longer has this byte.
+    /// Flips a bit in a file. Returns `None` if the file no longer has this byte.
     fn at(path: &Path, offset: usize, bit: u8) -> Option<Self> {
         let file = File::options().read(true).write(true).open(path).ok()?;
         let mut around = vec![0; AROUND_BYTES];

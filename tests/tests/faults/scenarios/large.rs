@@ -1,5 +1,4 @@
-//! kill -9 of the leader while transactions travel that take several entries of the log: each counts whole and
-//! once, or not at all, and none is half there.
+//! kill -9 of the leader while transactions of several log entries are in flight: each applies entirely and once, or not at all.
 //!
 //! Each writer has a row that counts its writes. A write replaces several megabytes of it and takes effect only
 //! on the row that the one before left behind.
@@ -18,7 +17,7 @@ use crate::node_program;
 /// Above what one entry of the log takes (4 MiB).
 const BYTES: u64 = 6 << 20;
 const WRITERS: i64 = 2;
-/// Others at work meanwhile, on another database.
+/// Background load on another database.
 const LOAD: Load = Load {
     writers: 8,
     sessions: 2,
@@ -26,7 +25,7 @@ const LOAD: Load = Load {
     transactors: 0,
     rest: Duration::from_millis(50),
 };
-/// Small writes before and after each kill, at most: a few large ones go with them.
+/// The most small writes to wait for before and after each kill. A few large writes complete in that time.
 const PROGRESS: usize = 60;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +73,7 @@ async fn large_transactions_of_killed_leaders_count_whole_or_not_at_all() {
     cell.stop().await;
 }
 
-/// Writes until told to stop, and at least once; returns the writer and how many writes counted.
+/// Writes until told to stop, and at least once; returns the writer and how many writes committed.
 async fn write(
     client: Client,
     writer: i64,

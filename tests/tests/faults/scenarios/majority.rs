@@ -1,5 +1,5 @@
-//! No majority anywhere: each of three voters is alone. What needs the others is refused at once, what does
-//! not goes on, and so does all when they are back.
+//! All three voters are partitioned from each other. Requests that need a majority fail immediately, the others succeed, and
+//! everything resumes when the partition heals.
 
 use tidemark_tests::{Layout, Query, Reply, wait};
 
@@ -10,7 +10,7 @@ const RELAYED: Layout = Layout {
     replicas: 1,
     relays: true,
 };
-/// What a request allows. A node that waited for it would outlast the test's patience.
+/// Each request's deadline. A node that waited this long instead of failing fast would make the test time out.
 const DEADLINE: &str = "120s";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,7 +27,7 @@ async fn voters_without_a_majority_refuse_writes_at_once_and_go_on_reading() {
         let rows = known.rows()[0]["n"].as_u64().expect("a count");
         let known = known.bookmark();
         for node in cell.nodes() {
-            // From its own copy: what has not come by now will not come later.
+            // Make sure that each node has the state locally, since it cannot arrive after the partition.
             let query = node.api().query("history", count).bookmark(&known);
             query.header("tidemark-on-miss", "error").ok().await;
         }
@@ -66,7 +66,7 @@ async fn voters_without_a_majority_refuse_writes_at_once_and_go_on_reading() {
     cell.stop().await;
 }
 
-/// Nothing happened, and the answer says when to come back.
+/// Asserts that the query is rejected without effect, with 503 and `Retry-After`.
 async fn refused(node: &str, query: Query) {
     let reply = sent(node, query).await;
     assert_eq!(reply.status, 503, "{node}: {}", reply.text);
@@ -79,7 +79,7 @@ async fn refused(node: &str, query: Query) {
     assert_eq!(kind, Some("unavailable"), "{node}: {}", reply.text);
 }
 
-/// Answered by the node itself, from a state of at least so many rows.
+/// Asserts that the node serves the query locally, from a state with at least `rows` rows.
 async fn answered(node: &str, query: Query, rows: u64) {
     let reply = sent(node, query).await;
     assert_eq!(reply.status, 200, "{node}: {}", reply.text);

@@ -1,5 +1,5 @@
-//! Voters that are replaced while leaders die: at any moment of it, the one that was asked to see to it among them.
-//! And replicas that must find the cell behind it.
+//! Replaces voters while leaders are killed at any step, including the leader that runs the replacement. Replicas must find the cell
+//! afterwards.
 
 use tidemark_tests::Layout;
 
@@ -7,7 +7,7 @@ use super::{PATIENCE, PROGRESS, at_work, rounds};
 
 /// Times that a leader is killed, at most, while one voter is replaced.
 const KILLS_MAX: usize = 2;
-/// Writes between two such times, at most.
+/// The most writes between two kills.
 const MEANWHILE: usize = 60;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,7 +42,7 @@ async fn voters_are_replaced_while_leaders_die() {
     cell.stop().await;
 }
 
-/// It is told who votes: of those that it was set up with none is left when the leader dies.
+/// The replica receives membership updates: none of its configured voters is left when the leader dies.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_finds_a_cell_whose_voters_were_all_replaced() {
     let test = "replica_finds_a_cell_whose_voters_were_all_replaced";
@@ -52,7 +52,7 @@ async fn replica_finds_a_cell_whose_voters_were_all_replaced() {
         workload.progress(1, PATIENCE).await;
         workload.fault((victim == cell.leader().await).then_some(victim));
         cell.voters[victim].kill();
-        // The next of the first, and at last one of those that took a place.
+        // Join through the next original voter, and finally through a replacement.
         cell.join(victim + 1, Some(victim));
         cell.let_go(victim);
         cell.all_vote(PATIENCE).await;

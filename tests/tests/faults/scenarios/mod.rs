@@ -32,12 +32,12 @@ mod segments;
 mod storm;
 mod transactions;
 
-/// Time for anything that must come about under load on a busy machine.
+/// The timeout for each wait, under load on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// Writes that show that a cell is at work.
+/// The number of acknowledged writes that counts as progress.
 const PROGRESS: usize = 100;
 
-/// A cell at work, and where the scenario's choices come from.
+/// Starts a cell with a running workload. Also returns the scenario's random generator.
 async fn at_work(test: &str, layout: Layout) -> (Cell, Workload, fastrand::Rng) {
     at_such_work(test, layout, Load::default()).await
 }
@@ -49,8 +49,8 @@ async fn at_such_work(test: &str, layout: Layout, load: Load) -> (Cell, Workload
     (cell, workload, seed.stream(0))
 }
 
-/// Hits whoever leads, round after round, at any time of the work: writes go on without it and with it.
-/// `progress`: most writes before and after each fault.
+/// Repeatedly applies `fault` to the current leader at a random time, and checks that writes continue during and after it. `progress`
+/// is the most writes to wait for before and after each fault.
 async fn hit_leaders(
     cell: &mut Cell,
     workload: &mut Workload,
@@ -64,7 +64,7 @@ async fn hit_leaders(
         let leader = cell.leader().await;
         workload.fault(Some(leader));
         fault.inject(cell, leader);
-        // One that comes back must find that others have acted meanwhile.
+        // Wait for a new leader and more writes, so that the old leader is stale when it returns.
         cell.successor(leader).await;
         workload
             .progress(random.usize(1..=progress), PATIENCE)

@@ -27,7 +27,7 @@ pub(super) const TARGET: &[&str] = &[
     "moves::after_open",
     "moves::before_done",
 ];
-/// Of the source and then the target of a move that is cancelled.
+/// Fail points of a cancelled move: first on the source, then on the target.
 pub(super) const CANCEL: &[&str] = &[
     "moves::before_refuse",
     "moves::after_refuse",
@@ -49,7 +49,7 @@ async fn at_work(test: &str) -> (Cells, Workload) {
     (cells, workload)
 }
 
-/// Has the voter of a cell crash at a point to which `request` leads. The crash may come before the answer.
+/// Crashes a cell's voter at a fail point that `request` reaches. The crash may come before the response.
 async fn crash(cells: &mut Cells, cell: usize, name: &'static str, request: impl Future) {
     let voter = &mut cells.voters[cell][0];
     voter.set_point(&Point::Crash { name, nth: 1 }).await;
@@ -122,7 +122,7 @@ async fn cancel_ends_after_a_crash_at_any_step() {
         cells.start_cell(0).await;
     }
     for name in &CANCEL[2..] {
-        // The target must not hear of the refusal before its point is set.
+        // Kill the source, so that the target is not notified of the cancellation before its fail point is set.
         cells.kill_cell(0);
         cells.start_cell(1).await;
         cells.voters[1][0]

@@ -10,7 +10,7 @@ use tidemark_tests::{Api, Cells, Node, Point, wait};
 use super::PATIENCE;
 use crate::node_program;
 
-/// Of the home while a cell joins, and last of that cell.
+/// Fail points while a cell joins. The last is on that cell, the others on the home cell.
 pub(super) const JOINING: &[&str] = &[
     "cells::before_begin",
     "cells::after_begin",
@@ -18,14 +18,14 @@ pub(super) const JOINING: &[&str] = &[
     "cells::after_admit",
     "cells::after_join",
 ];
-/// Of the home while another cell creates a database.
+/// Fail points on the home cell while another cell creates a database.
 pub(super) const GRANTING: &[&str] = &[
     "cells::before_grant",
     "cells::after_grant",
     "cells::before_notices",
     "cells::after_notices",
 ];
-/// Of the cell that creates it.
+/// Fail points on a cell that creates a database.
 pub(super) const CLAIMING: &[&str] = &[
     "cells::before_claim",
     "cells::after_claim",

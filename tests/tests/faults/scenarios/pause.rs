@@ -1,11 +1,11 @@
-//! A leader that stands still, as under a debugger or a hypervisor, and goes on when another leads.
+//! A leader is paused, as by a debugger or a hypervisor, and resumes after another was elected.
 
 use tidemark_tests::{Cell, Fault, Layout, Load, Seed, Workload};
 
 use super::{PATIENCE, PROGRESS, hit_leaders, rounds};
 use crate::node_program;
 
-/// Readers: half of them strong, of whom some should find the old leader at the moment when it wakes.
+/// Half of the readers make strong reads. Some of those should reach the old leader just as it resumes.
 const READERS: u32 = 48;
 
 #[tokio::test(flavor = "multi_thread")]

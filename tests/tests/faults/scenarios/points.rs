@@ -1,8 +1,8 @@
 //! A node crashes at each fail point of the product, restarts, and loses nothing.
 //!
-//! Each test runs a workload and goes through its points. It sets the node to crash at a point's nth passage, does what leads
-//! there, waits until the node has crashed at that point, and restarts it. At the end it checks the whole history.
-//! [`every_point_has_its_test`] compares the lists of points with the source.
+//! Each test runs a workload and goes through its points. It sets the node to crash at a point's nth hit, triggers it, waits until
+//! the node has crashed at that point, and restarts it. At the end it checks the whole history. [`every_point_has_its_test`] compares
+//! the lists of points with the source.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,23 +15,23 @@ use super::segments::{spares, with_small_segments, write_until};
 use super::{PATIENCE, rounds};
 use crate::node_program;
 
-/// Of a leader that takes writes.
+/// Fail points on a leader's write path.
 const LEADER: &[&str] = &[
     "primary::before_execute",
     "primary::before_propose",
     "primary::before_answer",
 ];
-/// Of any voter while others write.
+/// Fail points where any voter appends to its log.
 const VOTER: &[&str] = &["log::before_append", "log::after_flush"];
-/// Of any voter that writes applied pages. A busy one does so when it stops, at the latest.
+/// Fail points where a voter writes applied pages to the WAL. A busy voter does so at shutdown at the latest.
 const WAL: &[&str] = &[
     "engine-before-journal",
     "engine-before-inject",
     "engine-after-inject",
 ];
-/// Of a voter that stands for election, or is asked for its vote.
+/// Fail points where a voter persists its vote.
 const ELECTION: &[&str] = &["log::before_vote", "log::after_vote"];
-/// Of any voter when its WAL has grown.
+/// Fail points in a voter's WAL checkpoint.
 const CHECKPOINT: &[&str] = &[
     "primary::before_checkpoint",
     "engine-before-copy",
@@ -40,31 +40,31 @@ const CHECKPOINT: &[&str] = &[
     "engine-after-checkpoint",
     "engine-after-rewrite",
 ];
-/// Of any voter that cuts its log.
+/// Fail points where a voter compacts its log.
 const CUT: &[&str] = &[
     "primary::before_requests",
     "primary::before_cut",
     "log::before_purge",
 ];
-/// Of any voter when a segment of its log is full.
+/// Fail points where a voter starts a new log segment.
 const SEGMENT: &[&str] = &["log::before_segment", "log::after_segment"];
-/// Of a voter that was away for longer than the log goes back.
+/// Fail points where a voter that is behind the log's start installs a snapshot.
 const INSTALL: &[&str] = &[
     "primary::image_page",
     "primary::before_adopt",
     "primary::before_install",
     "primary::before_chain",
 ];
-/// Of a replica that follows.
+/// Fail points where a replica applies transactions.
 const REPLICA: &[&str] = &["replica::before_apply", "replica::after_apply"];
-/// Of a replica that begins anew.
+/// Fail points where a replica resyncs from scratch.
 const RESYNC: &[&str] = &[
     "replica::before_term",
     "replica::image_page",
     "replica::before_install",
     "replica::after_install",
 ];
-/// Of a leader that takes a node into its cell.
+/// Fail points where a leader adds a member.
 const MEMBERS: &[&str] = &[
     "primary::before_join",
     "primary::before_learner",
@@ -72,17 +72,17 @@ const MEMBERS: &[&str] = &[
     "primary::after_voter",
 ];
 
-/// Of a leader that lets a node go.
+/// Fail points where a leader removes a member.
 const REMOVAL: &[&str] = &[
     "primary::before_leave",
     "primary::before_removal",
     "primary::after_removal",
 ];
-/// Of the voter that begins the cell.
+/// Fail points where a voter bootstraps the cell.
 const BEGIN: &[&str] = &["primary::before_begin", "primary::after_begin"];
-/// Of a leader that gives a branch its content. Its tests are in `history::branch`.
+/// The fail point where a leader writes a branch's content. Its tests are in `history::branch`.
 const BRANCH: &[&str] = &[crate::history::branch::BEFORE_FILL];
-/// Of templates, erasures and apps. Their tests are in the suites `cells` and `changes`.
+/// Fail points of templates, erasures and apps. Their tests are in the suites `cells` and `changes`.
 const TENANTS: &[&str] = &[
     "primary::after_template",
     "primary::record_replicas",
@@ -91,7 +91,7 @@ const TENANTS: &[&str] = &[
 ];
 /// The simulation has the test of this point.
 const CLOCK: &[&str] = &["sabotage::clock"];
-/// Of a node that starts. `large` and `overload` have their tests.
+/// Fail points that lengthen a node's timeouts at its start. `large` and `overload` use them.
 const TIMEOUTS: &[&str] = &[
     "primary::long_timeouts",
     "replica::long_timeouts",
@@ -110,9 +110,9 @@ const ALONE: Layout = Layout {
     replicas: 1,
     relays: false,
 };
-/// Writes that show that the cell is at work, before and after each death.
+/// The number of writes that counts as progress, before and after each crash.
 const PROGRESS: usize = 30;
-/// The passage that is the last, at most, of points that are passed with each write.
+/// A fail point that every write passes crashes the node after at most this many hits.
 const PASSAGES: u32 = 20;
 /// Bytes of a row that make a WAL due for a checkpoint.
 const LARGE: usize = 18_000_000;
@@ -124,7 +124,7 @@ async fn at_work(test: &str, layout: Layout) -> (Cell, Workload, fastrand::Rng) 
     (cell, workload, seed.stream(0))
 }
 
-/// Starts a node that has died, and sees the cell at work.
+/// Restarts a crashed node, and waits until it is ready.
 async fn revive(node: &mut Node) {
     node.start();
     node.ready().await;
@@ -136,14 +136,14 @@ async fn check_run(mut workload: Workload, mut cell: Cell) {
     cell.stop().await;
 }
 
-/// Writes a large row, as often as it takes, until `node` has died at the point. Whether it counts is all the same.
+/// Writes large rows until voter `at` has crashed at the fail point `name`. Whether the writes commit does not matter.
 async fn dies_of_large_writes(cell: &mut Cell, at: usize, name: &str) {
     let writers: Vec<_> = cell.voters.iter().map(Node::api).collect();
     let sql = format!("INSERT OR REPLACE INTO large VALUES (1, randomblob({LARGE}))");
     let writing = tokio::spawn(async move {
         loop {
             for api in &writers {
-                // The nodes without the lead hand it on; one that has just died answers nothing.
+                // Ignore the result: followers forward the write, and a crashed node does not respond.
                 let query = api.query("large", &sql);
                 drop(tokio::time::timeout(PATIENCE, query.send()).await);
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -208,7 +208,7 @@ async fn voters_that_die_anywhere_on_the_path_of_a_write_lose_nothing() {
     check_run(workload, cell).await;
 }
 
-/// Neither gets ready without the other.
+/// Restarts two voters together, because neither becomes ready without the other.
 async fn revive_both(cell: &mut Cell, one: usize, other: usize) {
     cell.voters[one].start();
     cell.voters[other].start();
@@ -256,7 +256,7 @@ async fn a_voter_that_dies_while_it_reuses_a_segment_loses_nothing() {
     check_run(workload, cell).await;
 }
 
-/// A cell of one keeps no log that its files have, and cuts it when it stops.
+/// A single voter keeps no log entries that its database files already have, and compacts its log at shutdown.
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_that_die_cutting_their_log_or_taking_over_anothers_files_lose_nothing() {
     let test = "voters_that_die_cutting_their_log_or_taking_over_anothers_files_lose_nothing";
@@ -277,7 +277,7 @@ async fn voters_that_die_cutting_their_log_or_taking_over_anothers_files_lose_no
     cell.voters[0].stop().await;
     revive(&mut cell.voters[0]).await;
     workload.progress(PROGRESS, PATIENCE).await;
-    // Its state comes by pages, as the log that led there is gone.
+    // The new voter must install a snapshot of pages, because the log has been compacted.
     cell.join(0, None);
     for name in INSTALL {
         cell.voters[1]
@@ -312,7 +312,7 @@ async fn replica_that_dies_anywhere_catches_up() {
             let replica = &mut cell.replicas[0];
             replica.kill();
             replica.lose_disk();
-            // One that has just started has no transactions in memory to send, and cut its log when it stopped.
+            // Restart the voter to force a resync: it then has no transactions in memory, and has compacted its log.
             cell.voters[0].stop().await;
             revive(&mut cell.voters[0]).await;
             let replica = &mut cell.replicas[0];
@@ -358,7 +358,7 @@ async fn leader_that_dies_while_a_node_leaves_lets_it_go_all_the_same() {
             cell.join(leader, None);
             cell.all_vote(PATIENCE).await;
             let mut leader = cell.leader().await;
-            // Of itself no leader lets go: it hands over first.
+            // A leader does not remove itself but transfers leadership first, so make another voter lead.
             while leader == leaving {
                 cell.voters[leader].kill_and_restart().await;
                 leader = cell.leader().await;
@@ -367,7 +367,7 @@ async fn leader_that_dies_while_a_node_leaves_lets_it_go_all_the_same() {
             cell.voters[leader]
                 .set_point(&Point::Crash { name, nth: 1 })
                 .await;
-            // It dies of it; its successor may have done it by the time that is asked next.
+            // This request crashes the leader. The next leader may finish the removal before the retry.
             drop(cell.remove(leaving).await);
             cell.voters[leader].dies_at(name, PATIENCE).await;
             revive(&mut cell.voters[leader]).await;
@@ -382,7 +382,7 @@ async fn leader_that_dies_while_a_node_leaves_lets_it_go_all_the_same() {
     check_run(workload, cell).await;
 }
 
-/// A cell that has begun halfway must begin, once.
+/// An interrupted bootstrap must complete, exactly once.
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_that_dies_beginning_a_cell_begins_it() {
     for name in BEGIN {
@@ -394,7 +394,7 @@ async fn voter_that_dies_beginning_a_cell_begins_it() {
         for id in 1..=3 {
             cell.set_flags(id, &["--voter", &list]);
         }
-        // It waits for the others; of all it is the one to begin.
+        // Voter 1 has the lowest id, so it bootstraps the cell, but only once the others are up.
         cell.node(1).start();
         cell.node(1).set_point(&Point::Crash { name, nth: 1 }).await;
         cell.node(2).start();
@@ -409,7 +409,7 @@ async fn voter_that_dies_beginning_a_cell_begins_it() {
     }
 }
 
-/// The names in the source, and those above.
+/// Compares the fail points in the source code with the lists in this file.
 #[test]
 fn every_point_has_its_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

@@ -1,8 +1,7 @@
-//! The power fails under real processes: of a node's files that is left which was synced, and of the rest any part, whole,
-//! torn or not at all.
+//! Power loss under real processes. Synced data survives; each unsynced write may be complete, torn or lost.
 //!
-//! A voter syncs its log before it says that it has an entry, and little else: what is in its databases it finds out by
-//! their checksums. A replica syncs nothing for the sake of what it shows, and can fetch all of it again.
+//! A voter syncs its log before it acknowledges an entry, and little else: it identifies its databases' states by their checksums. A
+//! replica serves data without syncing it, and can fetch all of it again.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ const LAYOUT: Layout = Layout {
     replicas: 1,
     relays: false,
 };
-/// The file systems are served by one thread each, beside all the rest.
+/// A light load, because each emulated file system has only one thread and shares the CPU with the nodes.
 const LOAD: Load = Load {
     writers: 16,
     sessions: 4,
@@ -70,7 +69,7 @@ async fn nodes_whose_power_fails_lose_nothing_that_was_acknowledged() {
     powered.cell.stop().await;
 }
 
-/// No other voter has what it loses, and old records lie where the new ones did not arrive.
+/// No other voter has the lost entries, and a reused segment has stale records where the new ones were not written.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_voter_whose_power_fails_in_a_reused_segment_loses_nothing() {
     if !PoweredCell::available() {

@@ -1,5 +1,4 @@
-//! Restarts in every order: three voters and a replica go down one after another, by kill -9 or in order, and come up
-//! one after another, until each order of the voters has been gone through.
+//! Restarts in every order: three voters and a replica stop one by one, by kill -9 or gracefully, and start one by one.
 
 use std::time::Duration;
 
@@ -7,7 +6,7 @@ use tidemark_tests::{Cell, Layout, Node};
 
 use super::{PATIENCE, PROGRESS, at_work, rounds};
 
-/// Every order of three.
+/// All permutations of three voters.
 const ORDERS: [[usize; 3]; 6] = [
     [0, 1, 2],
     [0, 2, 1],
@@ -16,10 +15,10 @@ const ORDERS: [[usize; 3]; 6] = [
     [2, 0, 1],
     [2, 1, 0],
 ];
-/// The place of the replica among those that go down and come up.
+/// The replica's index in the stop and start orders.
 const REPLICA: usize = 3;
 
-/// `TIDEMARK_ROUNDS=36` goes through all of them, whatever the seed.
+/// `TIDEMARK_ROUNDS=36` goes through all pairs of stop and start orders, whatever the seed.
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_that_go_down_and_come_up_in_any_order_lose_nothing() {
     let test = "voters_that_go_down_and_come_up_in_any_order_lose_nothing";
@@ -46,7 +45,7 @@ async fn voters_that_go_down_and_come_up_in_any_order_lose_nothing() {
             } else {
                 node.stop().await;
             }
-            // With two voters there is progress to be had between two of them; with fewer there is none.
+            // Only after the first node has stopped is a majority certain to be left, so that writes can make progress.
             if gone == 0 {
                 workload.progress(random.usize(..20), PATIENCE).await;
             }

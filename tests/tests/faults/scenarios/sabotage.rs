@@ -11,8 +11,8 @@ use tidemark_tests::{Cell, Layout, Load, Node, Point, Seed, Workload, wait};
 use super::{PATIENCE, PROGRESS};
 use crate::node_program;
 
-/// What can be broken. `sabotage::term` needs a source that was deposed and ships what was never committed, which no
-/// primary does: `replica/tests/saboteur.rs`. The points of parents and children are in that file too. The simulation finds
+/// The sabotage points (deliberate bugs). `sabotage::term` needs a source that was deposed and ships what was never committed, which
+/// no primary does: `replica/tests/saboteur.rs`. The points of parents and children are in that file too. The simulation finds
 /// `sabotage::snapshot`, `sabotage::name`, `sabotage::old_voters` and the points of moves.
 pub(super) const POINTS: &[&str] = &[
     "sabotage::bookmark",
@@ -62,17 +62,17 @@ async fn at_work(test: &str, layout: Layout) -> (Cell, Workload) {
     (cell, workload)
 }
 
-/// A replica that is late and broken in this way for some seconds; what is found.
+/// Runs a lagging replica with the sabotage point `name` for some seconds. Returns the checkers' findings.
 async fn of_late_replica(test: &str, name: &'static str) -> (Vec<Check>, Vec<Contradiction>) {
     let late = Point::Set {
         name: "replica::before_apply",
-        // Longer than a session rests, on a busy machine too.
+        // Longer than a session's pause between requests, even on a busy machine.
         actions: "sleep(1000)",
     };
     of_replica(test, &[late, broken(name)], 4.0).await
 }
 
-/// A replica with these points set, until it has applied what came so many times; what is found.
+/// Runs a replica with these fail points until it has applied `times` batches. Returns the checkers' findings.
 async fn of_replica(test: &str, set: &[Point], times: f64) -> (Vec<Check>, Vec<Contradiction>) {
     let (mut cell, mut workload) = at_work(test, Layout::default()).await;
     workload.progress(PROGRESS, PATIENCE).await;
@@ -81,7 +81,7 @@ async fn of_replica(test: &str, set: &[Point], times: f64) -> (Vec<Check>, Vec<C
     for point in set {
         replica.set_point(point).await;
     }
-    // Not for a number of writes: a fast disk takes hundreds of them before anybody sees the first one here.
+    // Count batches, not writes: a fast disk commits hundreds of writes before the first is visible on the replica.
     let goal = batches(replica).await.expect("counted") + times;
     wait::until("the replica applies more", PATIENCE, async || {
         (batches(replica).await? >= goal).then_some(())
@@ -129,13 +129,13 @@ async fn replica_that_loses_bookmarks_is_found() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_loses_frames_it_has_checked_is_found() {
     let test = "replica_that_loses_frames_it_has_checked_is_found";
-    // In time: a late one soon hands on whoever has written, and only the others would see its rows.
+    // No added lag: a lagging replica soon forwards the reads of sessions that wrote, so only others would see its rows.
     let (found, values) = of_replica(test, &[broken("sabotage::frames")], 100.0).await;
     assert!(found.contains(&Check::Count), "{found:?}");
     assert!(!values.is_empty());
 }
 
-/// The product's own check is enough: the copy is mended.
+/// The replica's own checksum check detects the loss, and the copy is repaired.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_loses_a_transaction_finds_it_itself() {
     let test = "replica_that_loses_a_transaction_finds_it_itself";
@@ -145,7 +145,7 @@ async fn replica_that_loses_a_transaction_finds_it_itself() {
     cell.replicas[0]
         .set_point(&Point::Set {
             name: "sabotage::transaction",
-            // Another of them might be the last of all, which nothing would tell of.
+            // Drop only one transaction. A later one might be the final one, whose loss no successor would reveal.
             actions: "1*return",
         })
         .await;
@@ -187,7 +187,7 @@ async fn leader_that_reads_without_its_lease_is_found() {
     let (mut cell, mut workload) = at_work(test, RELAYED).await;
     workload.progress(PROGRESS, PATIENCE).await;
     let mut leader = cell.leader().await;
-    // Who asks the one that is cut off is for the clients to choose, so it is done several times.
+    // Repeat, because the clients may happen not to read from the partitioned leader.
     for _ in 0..3 {
         cell.voters[leader]
             .set_point(&broken("sabotage::lease"))
@@ -216,7 +216,7 @@ async fn voters_that_forget_requests_are_found() {
     for voter in &mut cell.voters {
         voter.set_point(&broken("sabotage::retry")).await;
     }
-    // Writes that count, and whose writers do not hear of it. Some give up, so it is done several times.
+    // Lose the responses of committed writes. Repeat, because some clients give up instead of retrying.
     for _ in 0..4 {
         let leader = settled(&cell).await;
         workload.fault(Some(leader));
@@ -239,7 +239,7 @@ async fn voters_that_forget_requests_are_found() {
     assert!(repeated, "{values:?}");
 }
 
-/// The power fails, and takes all that was written since the last time that anything was made durable.
+/// A power loss discards everything written since the last sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_that_forget_to_make_durable_are_found() {
     let test = "voters_that_forget_to_make_durable_are_found";
@@ -269,7 +269,7 @@ async fn voters_that_forget_to_make_durable_are_found() {
     assert!(missing, "{values:?}");
 }
 
-/// Waits until a replica reads its own copy. Before that it hands everything on, and has nothing to do wrong.
+/// Waits until a replica serves reads locally. Before that it forwards everything, so a bug in it cannot show.
 async fn answers_itself(replica: &Node) {
     wait::soon("the replica answers by itself", async || {
         let count = "SELECT count(*) FROM entries";
@@ -281,7 +281,7 @@ async fn answers_itself(replica: &Node) {
     .await;
 }
 
-/// Waits until a voter leads that answers for everything; returns its place.
+/// Waits until a leader serves requests, and returns its index.
 async fn settled(cell: &Cell) -> usize {
     wait::soon("a voter leads and answers", async || {
         let leader = cell.leader().await;

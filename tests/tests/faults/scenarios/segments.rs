@@ -7,7 +7,7 @@ use tidemark_tests::{Node, Workload};
 
 use super::PATIENCE;
 
-/// Starts it again with the smallest segments, and a log that is cut after each.
+/// Restarts the voter with the smallest log segments, and a compaction after each.
 pub(super) async fn with_small_segments(voter: &mut Node) {
     voter.stop().await;
     let often = ("TIDEMARK_CHECKPOINT_EVERY".to_owned(), "1MiB".to_owned());
@@ -29,12 +29,12 @@ pub(super) fn spares(voter: &Node) -> usize {
     files(voter, "spare").count()
 }
 
-/// Whether its last segment was a spare: only then does the first record have a salt.
+/// Whether the voter's last log segment is a reused file: only then does its first record have a salt.
 pub(super) fn is_reused(voter: &Node) -> bool {
     // Type and version; vote, three log ids and identity, each after a flag.
     const SALT_AT: usize = 4 + 1 + (1 + 17) + 3 * (1 + 16) + (1 + 16);
     let last = files(voter, "wal").max().expect("a log has a segment");
-    // It may be purged by now.
+    // The segment may have been purged by now.
     let (bytes, _) = voter.read_file(&last).unwrap_or_default();
     let has_purged = bytes.get(SALT_AT - 2 * (1 + 16)) == Some(&1);
     has_purged && bytes[SALT_AT..SALT_AT + 4] != [0; 4]

@@ -4,7 +4,7 @@ use tidemark_tests::{Fault, Layout};
 
 use super::{PATIENCE, PROGRESS, at_work, rounds};
 
-/// Once in so many rounds the power fails: all nodes at once.
+/// In one of this many rounds, all nodes fail at once, as in a power loss.
 const POWER_FAILS: usize = 8;
 
 async fn check(test: &str, voters: usize) {

@@ -1,11 +1,11 @@
-//! Leaders lost with transactions open, and with some on their way into the log.
+//! Leaders fail while transactions are open or committing.
 
 use tidemark_tests::{Fault, Layout, Load};
 
 use super::{PATIENCE, PROGRESS, at_such_work, hit_leaders, rounds};
 
-/// None may be committed by halves, seen before its end, or overtaken between what it read and what it wrote; and whoever
-/// asks what became of a COMMIT is told the truth by the successor.
+/// Transactions must be atomic and isolated, with no other write between their read and their write. The next leader must report the
+/// true outcome of a retried COMMIT.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_that_stay_open_are_whole_and_alone_whoever_leads() {
     let test = "transactions_that_stay_open_are_whole_and_alone_whoever_leads";

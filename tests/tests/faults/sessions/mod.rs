@@ -14,9 +14,9 @@ use crate::node_program;
 
 /// Sessions for each of the REST API, the binding, and both in turn.
 const EACH: u32 = 4;
-/// What each of a session's clients rests between two requests, on average.
+/// A client's mean pause between two requests.
 const REST: Duration = Duration::from_millis(20);
-/// Reads that are answered while a trouble lasts, and after it.
+/// The number of reads to wait for during and after each link fault.
 const READS: std::ops::Range<usize> = 50..200;
 /// One-way delays.
 const DELAYS_MS: std::ops::Range<u64> = 20..120;
@@ -24,15 +24,15 @@ const DELAYS_MS: std::ops::Range<u64> = 20..120;
 const JITTER_MAX_MS: u64 = 100;
 /// Chance of a message to be disrupted.
 const DISRUPTION_CHANCE: f64 = 0.25;
-/// Messages that are, each time, at least.
+/// The minimum number of disrupted messages per fault.
 const DISRUPTIONS_MIN: u64 = 10;
-/// What must have been seen of each thing without which nothing was tested.
+/// How often each provoked condition must occur for the run to be meaningful.
 const SEEN_MIN: usize = 10;
 
 /// What happens to one replica's link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Trouble {
-    /// It is longer or shorter, and less steady, from now on.
+    /// The link gets a new delay and jitter.
     Change,
     /// Nothing flows for a while, in either direction or in one.
     Pause,
@@ -40,7 +40,7 @@ enum Trouble {
     Sever,
     /// Connections are held; when the replica has made new ones, what was held arrives.
     Overtake,
-    /// Messages of the stream come twice, late once more, or in another order.
+    /// Stream messages are duplicated, replayed late, or reordered.
     Disrupt,
 }
 
@@ -109,7 +109,7 @@ async fn sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back()
         link.relay.set_link(some_link(&mut random));
     }
     let mut sessions = Sessions::start(&cluster, seed, EACH, REST).await;
-    // Each kind in turn, on any replica, and never the same order.
+    // Inject each kind of fault in shuffled order, on a random replica.
     let mut troubles = Vec::new();
     for round in 0..rounds(10) {
         if troubles.is_empty() {
@@ -129,7 +129,7 @@ async fn sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back()
     }
     let findings = sessions.check(&cluster).await;
 
-    // The same run without tokens.
+    // Control: the clients without bookmarks must have seen stale reads.
     assert!(
         findings.summary.stale_reads() >= SEEN_MIN,
         "{}",
@@ -139,7 +139,7 @@ async fn sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back()
         let broken = findings.careless.get(guarantee).copied().unwrap_or(0);
         assert!(broken >= SEEN_MIN, "{guarantee}: {broken}");
     }
-    // What the sessions cost.
+    // Count how often sessions made a replica wait or forward.
     let (mut held_up, mut noticed) = (0, 0);
     for replica in &cluster.replicas {
         let metrics = replica.api().get("/metrics").await.expect("metrics").text;

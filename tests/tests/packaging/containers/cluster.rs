@@ -1,4 +1,4 @@
-//! The ten services, by way of `deploy/up`, `deploy/compose` and `deploy/down`.
+//! Runs the ten services of `docker-compose.yml` through `deploy/up`, `deploy/compose` and `deploy/down`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -65,7 +65,7 @@ impl Service {
     }
 }
 
-/// A cluster of its own: names, ports, secrets and image are no other test's.
+/// An isolated cluster, which shares no names, ports, secrets or image with other tests.
 pub(crate) struct Cluster<'e> {
     engine: &'e Engine,
     project: String,
@@ -78,7 +78,7 @@ impl<'e> Cluster<'e> {
     /// Builds the image of the tests' program and brings all services up, healthy.
     pub(crate) async fn up(engine: &'e Engine) -> Self {
         let directory = tempfile::tempdir().expect("make a temporary directory");
-        // Ten in a row, from a multiple of ten.
+        // Ten consecutive ports, starting at a multiple of ten.
         let ports = free_ports(19).div_ceil(10);
         let cluster = Self {
             engine,
@@ -91,7 +91,7 @@ impl<'e> Cluster<'e> {
         cluster
     }
 
-    /// A script of `deploy/`, told of this cluster.
+    /// A command that runs a script of `deploy/` with this cluster's environment.
     fn script(&self, name: &str) -> Command {
         let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
         let mut command = self.engine.command(deploy.join(name));
@@ -113,12 +113,12 @@ impl<'e> Cluster<'e> {
         token.expect("deploy/up made a token")
     }
 
-    /// Where a service is reached from here.
+    /// The URL of a service on the host.
     pub(crate) fn url(&self, service: Service) -> String {
         format!("http://127.0.0.1:{}{}", self.ports, service as u8)
     }
 
-    /// The client of a program near this node.
+    /// A client that connects directly to this service.
     pub(crate) fn client(&self, service: Service) -> Client {
         let builder = Client::builder(self.url(service)).token(self.token());
         builder
@@ -131,7 +131,7 @@ impl<'e> Cluster<'e> {
         Api::new(&self.url(service))
     }
 
-    /// Changes the ways between regions.
+    /// Calls the WAN emulator, which controls the links between regions.
     pub(crate) async fn wan(&self, method: &str, path: &str, body: Value) -> Value {
         let method = method.parse().expect("a method");
         let wan = self.api(Service::Wan);
@@ -175,7 +175,7 @@ impl<'e> Cluster<'e> {
         states.iter().filter(|state| *state == "healthy").count()
     }
 
-    /// Waits until all are.
+    /// Waits until all services are healthy.
     pub(crate) async fn all_healthy(&self) {
         let all = Service::NODES.len() + 1;
         wait::until("all services are healthy", COMMAND_WAIT, async || {
@@ -184,7 +184,7 @@ impl<'e> Cluster<'e> {
         .await;
     }
 
-    /// Whom containers run as, each once.
+    /// The distinct users that the containers run as.
     pub(crate) async fn users(&self) -> Vec<String> {
         let mut users = self.inspect("{{.Config.User}}").await;
         users.sort();
@@ -197,7 +197,7 @@ impl<'e> Cluster<'e> {
         self.leader_of(&Service::VOTERS).await
     }
 
-    /// The one of these that leads, if any.
+    /// The leader among `voters`, if any.
     pub(crate) async fn leader_of(&self, voters: &[Service]) -> Option<Service> {
         for voter in voters {
             let asked = tokio::time::timeout(wait::SOON, self.client(*voter).node_status()).await;
@@ -208,7 +208,7 @@ impl<'e> Cluster<'e> {
         None
     }
 
-    /// Stops all, and tells the exit code of each.
+    /// Stops all services, and returns their exit codes.
     pub(crate) async fn stop(&self) -> Vec<(String, i32)> {
         self.engine
             .run(self.script("compose").arg("stop"), COMMAND_WAIT)

@@ -11,14 +11,14 @@ use tidemark_tests::program::{self, Ran};
 
 /// Longest that an engine may take to start.
 const START_WAIT: Duration = Duration::from_secs(60);
-/// Longest that it may take to stop.
+/// The timeout for the engine to stop.
 const STOP_WAIT: Duration = Duration::from_secs(30);
-/// Longest that a question to it may take.
+/// The timeout of a request to the engine.
 const ASK_WAIT: Duration = Duration::from_secs(60);
 
 /// An engine, and where it listens.
 pub(crate) struct Engine {
-    /// For `DOCKER_HOST`. None: where docker looks by itself.
+    /// The value of `DOCKER_HOST`, or `None` for docker's default.
     host: Option<String>,
     started: Option<Started>,
 }
@@ -26,12 +26,12 @@ pub(crate) struct Engine {
 struct Started {
     process: Child,
     host: String,
-    // Last: the files go when the process has.
+    // Declared last, so that the files are deleted after the process has exited.
     directory: TempDir,
 }
 
 impl Engine {
-    /// One that is ready. None where there is none and none can be started.
+    /// Returns a ready Docker engine, or `None` if none runs and none can be started.
     pub(crate) async fn of_this_machine() -> Option<Self> {
         let there = Self {
             host: None,
@@ -60,7 +60,7 @@ impl Engine {
             .arg("--pidfile")
             .arg(at("pid"))
             .args(["--host", &host])
-            // The networks of the cluster are its own; the default one would outlive the engine.
+            // The cluster creates its own networks. The default bridge would outlive the engine.
             .arg("--bridge=none")
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("one more descriptor"))
@@ -121,7 +121,7 @@ impl Engine {
         false
     }
 
-    /// A program that speaks to this engine.
+    /// Builds a command whose `DOCKER_HOST` is this engine.
     pub(crate) fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new(program.as_ref());
         if let Some(host) = &self.host {
@@ -130,7 +130,7 @@ impl Engine {
         command
     }
 
-    /// Runs one to its end. Panics if it fails.
+    /// Runs a command to completion. Panics if it fails.
     pub(crate) async fn run(&self, command: &mut Command, longest: Duration) -> Ran {
         let ran = program::run(command, longest).await;
         let ran = ran.unwrap_or_else(|error| panic!("{command:?}: {error}"));
@@ -141,7 +141,7 @@ impl Engine {
 
 impl Drop for Started {
     fn drop(&mut self) {
-        // A test that failed may have left containers: killed with their engine they would live on.
+        // Remove the containers that a failed test left, because they would outlive their killed engine.
         let remove = format!(
             "docker --host {0} rm --force $(docker --host {0} ps --all --quiet)",
             self.host
@@ -163,7 +163,7 @@ impl Drop for Started {
     }
 }
 
-/// Between two looks at a process, where nothing asynchronous can be waited for.
+/// A blocking pause between two polls of a process, for code that cannot await.
 fn wait_a_little() {
     let (_never, told) = std::sync::mpsc::channel::<()>();
     let _ = told.recv_timeout(Duration::from_millis(20));

@@ -1,4 +1,4 @@
-//! What the nodes show of themselves, as Prometheus takes it: the real one, where it is installed.
+//! Scrapes the nodes' metrics with a real Prometheus, if it is installed.
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
@@ -12,11 +12,10 @@ use tidemark_tests::{Api, free_ports, wait};
 use super::cluster::{Cluster, Service};
 use crate::operator::{queries, text};
 
-/// Time for Prometheus to start and to have looked at every node twice, for rates.
+/// Time for Prometheus to start and to have scraped every node twice, for rates.
 const SCRAPE_WAIT: Duration = Duration::from_secs(60);
 
-/// Has Prometheus watch the cluster with the configuration that operators get; every node must be understood,
-/// every rule evaluated, every query of the dashboard answered.
+/// Runs Prometheus with the shipped configuration. Every node must be scraped, every rule evaluated, and every dashboard query answered.
 pub(crate) async fn check(cluster: &Cluster<'_>) {
     let Some(prometheus) = Prometheus::start(cluster) else {
         return;
@@ -75,7 +74,7 @@ fn number(answer: &Value) -> Option<f64> {
 struct Prometheus {
     api: Api,
     process: Child,
-    // Last: the files go when the process has.
+    // Declared last, so that the files are deleted after the process has exited.
     _directory: TempDir,
 }
 
@@ -119,7 +118,7 @@ impl Prometheus {
         }
     }
 
-    /// The data of an answer. None while there is none, or if the question is refused.
+    /// Returns the `data` of a response, or `None` if Prometheus is not up yet or rejects the request.
     async fn get(&self, path: &str) -> Option<Value> {
         let reply = self.api.get(path).await.ok()?;
         (reply.json["status"] == "success").then(|| reply.json["data"].clone())

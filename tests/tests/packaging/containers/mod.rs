@@ -1,5 +1,4 @@
-//! The cluster of `deploy/docker-compose.yml` in real containers: what an operator does in the first hour, and
-//! what can happen to the cluster in the first year.
+//! The cluster of `deploy/docker-compose.yml` in real containers: an operator's first steps, and common failures.
 //!
 //! Skipped, with the reason on standard error, where no Docker engine runs and none can be started (not root, or
 //! `docker.io`, `docker-compose` and `iptables` are not installed).
@@ -18,7 +17,7 @@ use tidemark_tests::{sqlite3, wait};
 use self::cluster::{Cluster, Service};
 use self::engine::Engine;
 
-/// One way from OC to ENAM, as `wan.toml` has it, twice.
+/// Twice the one-way delay from OC to ENAM in `wan.toml`.
 const OC_ROUND_TRIP: Duration = Duration::from_millis(201);
 /// Time for a cell to have another leader and for replicas to find it.
 const FAILOVER_WAIT: Duration = Duration::from_secs(40);
@@ -32,7 +31,7 @@ async fn ten_containers_serve_survive_and_stop() {
     assert_eq!(cluster.healthy().await, 10);
     assert_eq!(cluster.users().await, ["65532:65532"], "nobody is root");
 
-    // Written in Oceania, over the whole ocean; read in Europe at once, by the bookmark.
+    // Write in Oceania, far from the leader, and immediately read in Europe with the bookmark.
     let [oc, weur] = [Service::Oc, Service::Weur].map(|service| cluster.client(service));
     oc.create_database("shop").await.expect("create a database");
     let session = oc.database("shop").session(SessionStart::Primary);
@@ -56,7 +55,7 @@ async fn ten_containers_serve_survive_and_stop() {
         1
     );
 
-    // What every node shows is what alerts and dashboard ask for, and what Prometheus understands.
+    // Check that Prometheus parses every node's metrics, and that the alerts and the dashboard find theirs.
     tokio::join!(metrics::check(&cluster), second_cell_serves(&cluster));
 
     leader_is_killed(&cluster, &oc, &weur).await;
@@ -113,7 +112,7 @@ async fn region_is_cut_off(cluster: &Cluster<'_>, oc: &Client, weur: &Client) {
     insert(&session, "Edsger").await;
     let bookmark = session.bookmark().expect("a write leaves a bookmark");
 
-    // Alone, Oceania still answers whoever takes what it has, and nobody who must see what it cannot have.
+    // While partitioned, Oceania serves unconstrained reads, but not reads with a newer bookmark.
     let old = oc.database("shop").session(SessionStart::Unconstrained);
     let old = old.prepare("SELECT count(*) AS n FROM customers");
     let n: Option<i64> = old.first_column("n").await.expect("read in Oceania");
@@ -168,7 +167,7 @@ async fn insert(session: &tidemark_client::Session, name: &str) {
         .expect("insert a customer");
 }
 
-/// How many customers a client sees that must not see less than this bookmark.
+/// Counts the customers in a state at least as new as `bookmark`.
 async fn count(
     client: &Client,
     bookmark: &str,

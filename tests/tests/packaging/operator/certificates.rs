@@ -1,4 +1,4 @@
-//! Secure clusters by the files of `deploy/`: what they take of `tidemark cluster init` is what that makes by their own words.
+//! The secure setups in `deploy/` use only files that their documented `tidemark cluster init` command generates.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,10 +13,10 @@ use super::files::assert_known;
 use super::{path, text, yaml};
 use crate::node_program;
 
-/// Longest that kubectl may take to put files together.
+/// The timeout of `kubectl kustomize`.
 const KUSTOMIZE_WAIT: Duration = Duration::from_secs(60);
 
-/// The folder that `tidemark cluster init` makes by these words.
+/// Runs `tidemark cluster init` with these arguments, and returns the generated folder.
 pub(super) fn made(words: &str) -> (TempDir, PathBuf) {
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("cluster");
@@ -32,7 +32,7 @@ fn cluster(command: &str, dir: &Path, words: &str) {
     assert!(done.status.success(), "{done:?}");
 }
 
-/// What stands between the two in a file of `deploy/`.
+/// The text between `from` and `to` in a file of `deploy/`.
 pub(super) fn between(file: &str, from: &str, to: &str) -> String {
     let text = text(file);
     let found = text
@@ -68,7 +68,7 @@ fn each_container_has_the_certificate_of_its_name() {
         let command = services[name]["command"][0].as_str().expect("a command");
         let environment = service["environment"].as_object().expect("an environment");
         assert_known(name, command, environment.keys().map(String::as_str));
-        // Whatever names a node names it by TLS.
+        // Every node URL must use TLS.
         let urls = environment.values().filter_map(Value::as_str);
         assert!(urls.clone().any(|value| value.contains("https://")));
         assert!(!urls.clone().any(|value| value.contains("http://")));
@@ -120,7 +120,7 @@ async fn pods_have_the_certificates_of_their_names() {
         let names = environment.iter().filter_map(|one| one["name"].as_str());
         assert_known(FILE, command, names.clone());
         assert!(!names.clone().any(|name| name == "TIDEMARK_TOKEN_FILE"));
-        // A variable is made of those before it.
+        // `POD` must come first, because a variable can refer only to earlier ones.
         assert_eq!(names.clone().next(), Some("POD"));
         let values = environment.iter().filter_map(|one| one["value"].as_str());
         assert!(!values.clone().any(|value| value.contains("http://")));

@@ -1,4 +1,4 @@
-//! What a node shows under `/metrics`, read as strictly as OpenMetrics 1.0 is written.
+//! A strict OpenMetrics 1.0 parser for a node's `/metrics`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,7 +86,7 @@ fn sample(line: &str) -> String {
     name.to_owned()
 }
 
-/// Where the quote is that ends a value.
+/// The offset of the quote that ends a label value.
 fn end_of_text(text: &str) -> Option<usize> {
     let mut escaped = false;
     text.bytes().position(|byte| {

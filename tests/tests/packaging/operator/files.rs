@@ -10,10 +10,10 @@ use tidemark_tests::{Cell, Layout, wait};
 use super::{settings, text, yaml};
 use crate::node_program;
 
-/// Longest that systemd may look at a unit.
+/// The timeout of `systemd-analyze verify`.
 const VERIFY_WAIT: Duration = Duration::from_secs(60);
 
-/// A misspelt variable is ignored without a word: the node runs with a default.
+/// Checks that the command reads each variable. A misspelt one is silently ignored, and the node uses a default.
 pub(super) fn assert_known<'a>(what: &str, command: &str, named: impl Iterator<Item = &'a str>) {
     let known = settings::of(command);
     for name in named.filter(|name| name.starts_with(settings::PREFIX)) {
@@ -65,14 +65,14 @@ fn ten_services_are_bounded_restarted_checked_and_not_root() {
             "{name}: port {port} is another's"
         );
         if command == "replica" {
-            // Its own network alone: there is no way past the relay.
+            // A replica is only on its own network, so it cannot bypass the WAN relay.
             assert_eq!(service["networks"], serde_json::json!([name]));
         }
     }
     for network in compose["networks"].as_object().expect("networks").keys() {
         let wan = &services["wan"]["networks"][network];
         let aliases = wan["aliases"].as_array().map_or(0, Vec::len);
-        // Its own name, and that of each voter elsewhere.
+        // The relay's aliases are its own name, and that of each voter outside this network.
         let is_far = |it: &&serde_json::Value| {
             it["command"][0] == "primary" && it["networks"][network].is_null()
         };
@@ -157,7 +157,7 @@ fn check_stateful_set(file: &str, spec: &Value) {
     let container = &pod["containers"][0];
     assert_eq!(container["ports"][0]["name"], "http", "{file}");
     for probe in ["startupProbe", "livenessProbe"] {
-        // A node without a leader is not restarted for it.
+        // These probes use `/health`, so that a node is not restarted for lacking a leader.
         assert_eq!(
             container[probe]["httpGet"]["path"], "/health",
             "{file}: {probe}"
@@ -181,10 +181,10 @@ fn check_stateful_set(file: &str, spec: &Value) {
         .iter()
         .map(|one| one["name"].as_str().expect("a name"));
     assert_known(file, command, names);
-    // Until the endpoints are updated clients are sent to a pod that is told to stop.
+    // A terminating pod still gets requests until the endpoints are updated, so it must delay its shutdown.
     let delay = serde_json::json!({ "name": "TIDEMARK_STOP_DELAY", "value": "5s" });
     assert!(environment.contains(&delay), "{file}");
-    // What is mounted is a volume or claimed.
+    // Every mount refers to a volume or a volume claim.
     let names = |list: &Value, at: fn(&Value) -> &Value| -> BTreeSet<String> {
         let list = list.as_array().expect("a list").iter();
         list.map(|one| at(one).as_str().expect("a name").to_owned())
@@ -198,7 +198,7 @@ fn check_stateful_set(file: &str, spec: &Value) {
     assert_eq!(mounted, there, "{file}");
 }
 
-/// At stake: a removed secret that goes on working, and a backup that cannot be written.
+/// Under the systemd units, a removed secret must stop working, and the backup folder must be writable.
 #[test]
 fn units_let_a_node_follow_its_secrets_and_write_the_folder_of_the_manual() {
     let manual = text("../docs/run/backup.md");
@@ -216,7 +216,7 @@ fn units_let_a_node_follow_its_secrets_and_write_the_folder_of_the_manual() {
     }
 }
 
-/// At stake: a rollout stops the next voter while this one cannot help to commit.
+/// A rolling update must not stop the next voter while the restarted one cannot yet help to commit.
 #[tokio::test(flavor = "multi_thread")]
 async fn probe_of_a_voter_waits_until_it_has_caught_up() {
     let layout = Layout {
@@ -268,7 +268,7 @@ async fn units_are_what_systemd_understands() {
             unit.contains(&format!("/usr/bin/tidemark {role} ")),
             "{name}"
         );
-        // systemd looks whether the program is there.
+        // systemd checks that the executable exists.
         let unit = unit.replace("/usr/bin/tidemark", node_program());
         let copy = name.strip_prefix("systemd/").expect("a unit");
         let copy = directory.path().join(copy.replace('@', "@primary"));

@@ -1,4 +1,4 @@
-//! The files that an operator starts from: what they name exists, in the program and in what nodes show.
+//! Checks that the settings and metrics named in the files of `deploy/` exist.
 
 mod certificates;
 mod credentials;
@@ -18,7 +18,7 @@ pub(crate) fn path(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// Its text.
+/// The text of a file of `deploy/`.
 pub(crate) fn text(name: &str) -> String {
     let path = path(name);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))

@@ -8,10 +8,10 @@ use tidemark_tests::{Cluster, Place, wait};
 use super::{exposition, queries};
 use crate::node_program;
 
-/// What Prometheus makes by itself.
+/// The metric that Prometheus generates itself.
 const OF_PROMETHEUS: &str = "up";
 
-/// A query that names a metric which no node shows draws nothing and alerts nobody, without a word.
+/// A query for a metric that no node exports silently gives an empty panel, or an alert that never fires.
 #[tokio::test]
 async fn alerts_and_dashboard_name_metrics_that_nodes_show() {
     let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
@@ -35,7 +35,7 @@ async fn alerts_and_dashboard_name_metrics_that_nodes_show() {
     let mut shown = BTreeSet::from([OF_PROMETHEUS.to_owned()]);
     let mut texts = String::new();
     for node in cluster.nodes() {
-        // The replica's confirmation may still be on its way: what is shown does not depend on it.
+        // The replica's acknowledgement may still be in flight. The set of metric names does not depend on it.
         let reply = node.api().get("/metrics").await.expect("the node answers");
         shown.extend(exposition::samples(&reply.text));
         texts += &reply.text;
@@ -81,7 +81,7 @@ fn check_list_of_metrics(texts: &str) {
     }
 }
 
-/// An alert wakes somebody: it must say what it means and what to do, and wait out what mends itself.
+/// An alert pages an operator, so it must explain its meaning and remedy, and ignore transient problems.
 #[test]
 fn alerts_are_explained_and_patient() {
     let manual = std::fs::read_to_string(super::path("../docs/run/alerts.md"));
@@ -102,7 +102,7 @@ fn alerts_are_explained_and_patient() {
             rule["annotations"]["summary"].is_string(),
             "{name} has no summary"
         );
-        // Those without look back over a time of their own.
+        // An alert without `for` must use a range selector instead.
         let looks_back = rule["expr"].as_str().is_some_and(|text| text.contains('['));
         assert!(
             rule["for"].is_string() || looks_back,
@@ -152,7 +152,7 @@ fn dashboard_s_panels_have_ids_places_and_a_data_source_of_their_own() {
 /// Longest that a promtool may take.
 const PROMTOOL_WAIT: Duration = Duration::from_secs(60);
 
-/// The same parser that Prometheus has, where it is installed.
+/// Checks the files with Prometheus's own parser, if `promtool` is installed.
 #[tokio::test]
 async fn promtool_accepts_rules_and_configuration() {
     for (what, file) in [

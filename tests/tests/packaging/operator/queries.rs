@@ -7,7 +7,7 @@ use promql_parser::parser::{self, Expr};
 use promql_parser::util::{ExprVisitor, walk_expr};
 use serde_json::Value;
 
-/// A query, and where it stands.
+/// A PromQL query, and the alert or panel that it belongs to.
 #[derive(Debug)]
 pub(crate) struct Query {
     pub(crate) of: String,
@@ -72,7 +72,7 @@ pub(crate) fn all() -> Vec<Query> {
 }
 
 impl Query {
-    /// The metrics that it asks for. Panics if it is not PromQL.
+    /// The metrics that the query selects. Panics if it is not valid PromQL.
     pub(crate) fn metrics(&self) -> BTreeSet<String> {
         let Self { of, text } = self;
         let expression =

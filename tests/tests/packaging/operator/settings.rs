@@ -1,4 +1,4 @@
-//! Which settings a command takes from the environment: what its help says.
+//! Finds a command's environment variables in its help text.
 
 use std::collections::BTreeSet;
 use std::process::Command;

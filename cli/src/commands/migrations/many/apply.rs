@@ -94,7 +94,7 @@ impl Many<'_> {
             .matching
             .each(&canaries, "migrating the canaries", 1, &migrate)
             .await;
-        // One that was deleted has not shown that the files work.
+        // A deleted canary counts as failed: it has not shown that the files work.
         let have_canaries_failed = outcomes.done().count() < canaries.len();
         let mut is_template_done = true;
         if have_canaries_failed || args.canary_only {
@@ -152,7 +152,7 @@ impl Many<'_> {
         checks: &Checks,
         tally: &RefCell<Tally>,
     ) -> anyhow::Result<()> {
-        // A script whose answer was lost may have been too slow.
+        // On a retry, use an import: the earlier request may have timed out because the migration is slow.
         let was_tried = tally.borrow().behind.contains(&database.uuid);
         'plans: for _ in 0..PLANS_MAX {
             let Seen {

@@ -1,6 +1,6 @@
-//! Before a rollout writes anything, it looks for databases that have applied another text of a file.
+//! Before a rollout writes anything, it looks for databases that have applied a different version of a file.
 //!
-//! A check in each database would not do: one that is behind cannot know which text the canaries have tried.
+//! A check per database is not enough: one that is behind has no checksum of the version that the canaries ran.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
@@ -27,7 +27,7 @@ impl Many<'_> {
         let outcomes = self
             .read_plans(&self.matching.databases, failures_max)
             .await;
-        // A database whose pending files are refused still tells what it has applied.
+        // Reread the failed databases without checking their pending files, to still get what they have applied.
         let refused = outcomes
             .iter()
             .filter(|(_, it)| matches!(it, Outcome::Failed(_) | Outcome::NotTried));
@@ -108,7 +108,7 @@ impl Many<'_> {
     }
 }
 
-/// Names each pending file whose strings had other line ends when some of these databases applied it.
+/// Warns of each pending file whose string literals had different line endings when some databases applied it.
 fn warn_of_line_ends(plans: &[(&String, &Plan)], pending: &HashSet<&str>) {
     let mut differing = BTreeMap::<&str, Vec<_>>::new();
     for &(name, plan) in plans {

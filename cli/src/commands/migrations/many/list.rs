@@ -22,7 +22,7 @@ pub(super) struct State {
     pub(super) pending: Vec<String>,
     /// The recorded migrations that have no file.
     missing: Vec<String>,
-    /// The files of which another text was applied.
+    /// The files that have changed since they were applied.
     changed: Vec<String>,
     schema: Schema,
 }
@@ -40,7 +40,7 @@ impl State {
 /// Databases in the same state.
 pub(super) struct Group<'o> {
     pub(super) state: &'o State,
-    /// Each with its size in bytes, in the order of their names.
+    /// The databases with their sizes in bytes, sorted by name.
     pub(super) databases: Vec<(&'o MatchedDatabase, u64)>,
 }
 
@@ -64,7 +64,7 @@ pub(super) fn groups(outcomes: &Outcomes<(Rc<State>, u64)>) -> Vec<Group<'_>> {
 }
 
 impl Many<'_> {
-    /// Reads the state and the size of each database. Equal states are one allocation.
+    /// Reads the state and the size of each database. Equal states share one `Rc`.
     pub(super) async fn survey(&self) -> Outcomes<(Rc<State>, u64)> {
         let states = RefCell::new(HashSet::<Rc<State>>::new());
         let look = async |database: &MatchedDatabase| {

@@ -14,7 +14,7 @@ use crate::commands::migrations::trial::{self, Interrupted};
 use crate::output::counted;
 use crate::terminal;
 
-/// So many of the largest databases are tried, and the largest of at most so many further groups.
+/// How many of the largest databases are tried. Also the limit on further groups whose largest database is tried.
 const TRIED: usize = 5;
 
 impl Many<'_> {
@@ -34,7 +34,7 @@ impl Many<'_> {
                     ledger, planned, ..
                 } = self.look_at(database, false).await?;
                 let (migrations, recorded) = (&planned.migrations, planned.plan.recorded());
-                // The pattern seldom matches this name, so other commands leave the branch alone.
+                // With this prefix the branch is unlikely to match the pattern, so other commands leave it alone.
                 let stem = format!("try-{}", trial::stem(name));
                 let changes =
                     trial::on_branch(&stem, migrations, recorded, &ledger, &self.args.target)

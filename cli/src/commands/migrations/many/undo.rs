@@ -17,7 +17,7 @@ impl Many<'_> {
         let name = recorded_name(&self.folder, file);
         let work = async |database: &MatchedDatabase| undo(&self.ledger_of(database), name).await;
         let mut outcomes = Outcomes(Vec::new());
-        // Those that were written to are no reason to stop.
+        // No limit on failures: a database that was written to since the migration must not stop the others.
         let is_template_done = self
             .template_then_others(&mut outcomes, "undoing", usize::MAX, &work)
             .await?;

@@ -1,4 +1,4 @@
-//! Imports at a node that takes its time. It moves the clock itself, so that nobody waits.
+//! Imports against a slow mock node. The mock advances the clock, so the tests do not really wait.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,11 +17,11 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::access::TokenArgs;
 
-/// Time that the node takes for a poll, and for so many bytes of a file.
+/// Time that the mock node takes for one poll, or to receive `STEP_BYTES` of a file.
 const STEP: Duration = Duration::from_secs(10);
 const STEP_BYTES: u64 = 8 << 20;
 
-/// Loses the first import after so many polls, and completes the second.
+/// A mock node that loses the first import after `polls` polls, and completes the second.
 struct Node {
     url: String,
     polls: AtomicU32,
@@ -61,7 +61,7 @@ async fn answer(State(node): State<Arc<Node>>, asked: String) -> String {
     json!({ "result": result }).to_string()
 }
 
-/// Imports a file whose upload takes so many steps. Returns whether that ended well, and how often the file ran.
+/// Imports a file whose upload takes `upload_steps` steps. Returns whether it succeeded, and how often the file ran.
 async fn import(upload_steps: u64, polls: u32) -> (bool, u32) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let node = Arc::new(Node {
@@ -110,7 +110,7 @@ async fn an_import_does_not_run_again_long_after_its_first_try() {
     );
 }
 
-/// Whether an import ends in doubt if a proxy lets so many of its requests pass, and then answers with `status`.
+/// Whether an import's outcome is unknown if a proxy forwards `passed` requests, and then responds with `status`.
 async fn is_unknown(passed: u32, status: StatusCode) -> bool {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -205,7 +205,7 @@ async fn an_upload_that_breaks_off_is_repeated_a_few_times() {
     }
 }
 
-/// At stake: the command repeats an unanswered request at the next node, however long the machine has slept in between.
+/// An unanswered request must not be retried at the next node after the machine was suspended for a long time.
 #[tokio::test]
 async fn an_unanswered_import_is_not_repeated_at_another_node_much_later() {
     let requests = Arc::new(AtomicU32::new(0));

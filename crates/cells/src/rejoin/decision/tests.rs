@@ -1,4 +1,4 @@
-//! A database travels through three cells. Any of them then go back to any earlier moments.
+//! A database moves through three cells. Any subset of the cells is then recovered to arbitrary earlier states.
 
 use tidemark_protocol::LocalId;
 
@@ -8,7 +8,8 @@ fn id(number: u32) -> LocalId {
     LocalId::from_bytes(u128::from(number + 100).to_be_bytes())
 }
 
-/// Returns all stays after each commit of a journey that ends with a deletion. `left` is what remains of a deleted copy.
+/// Moves a database through `cells` and deletes it. Returns its stays in all cells after each commit. `left` is what remains of a
+/// deleted copy.
 fn journey(cells: &[u32], left: Content) -> Vec<Vec<Stay>> {
     let (mut stays, mut moments): (Vec<Stay>, _) = (Vec::new(), vec![Vec::new()]);
     for (moves, cell) in (0..).zip(cells.iter().copied().map(CellId)) {
@@ -63,7 +64,7 @@ fn apply(mut stays: Vec<Stay>, actions: &[(Stay, Action)]) -> Vec<Stay> {
     stays
 }
 
-/// The stays that serve the database, or that a living cell is about to take over.
+/// The local ids of the copies that serve the database, or that a surviving cell is about to take over.
 fn owners(stays: &[Stay], recovered: &BTreeSet<CellId>) -> Vec<LocalId> {
     let arrives = |stay: &Stay, to: Neighbour| {
         !recovered.contains(&stay.cell)
@@ -138,7 +139,7 @@ fn database_has_one_owner_or_its_loss_is_reported_even_if_the_rejoin_is_interrup
         for cells in [[0, 1, 0, 1], [0, 1, 2, 0], [0, 1, 2, 1], [0, 1, 0, 2]] {
             let moments = journey(&cells, left);
             for (now, truth) in moments.iter().enumerate() {
-                // Each cell is recovered at a moment up to now. One more choice means that it lives.
+                // Each cell is recovered to some state up to `now`. The one extra choice means that the cell survived.
                 let choices = now + 2;
                 for choice in 0..choices.pow(3) {
                     let (mut known, mut recovered) = (Vec::new(), BTreeSet::new());

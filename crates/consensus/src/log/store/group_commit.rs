@@ -1,9 +1,9 @@
-//! Group commit without a timer: an idle log flushes at once, and a busy one collects for as long as the disk takes.
+//! Group commit without a timer: an idle log flushes at once, and a busy one batches the writes that arrive during a flush.
 //!
 //! 1. A write requests a flush. One flush runs at a time, and it takes everything that was written before it began.
 //! 2. The log's thread writes and syncs that, and notifies the waiters.
-//! 3. It then polls the [`eager`] tasks that this woke, such as openraft's core and the state machine. That saves a
-//!    lone write several changes of thread.
+//! 3. It then polls the [`eager`] tasks that this woke, such as openraft's core and the state machine. That saves a lone write
+//!    several thread switches.
 //!
 //! The next flush waits for step 3, so that step must be short. It is: the thread only polls async tasks, which return
 //! when they have to wait, even for a flush. It holds no lock of the log meanwhile. It polls few tasks, within tokio's
@@ -31,9 +31,9 @@ use crate::types::Cell;
 /// A flush of several entries that takes at least this long is followed by a pause. Its writers are about to write
 /// again, and would otherwise miss the next flush and wait for two.
 const LINGER_FROM: Duration = Duration::from_micros(400);
-/// The pause is the time of the previous flush divided by this.
+/// The pause between flushes is the duration of the previous flush divided by this.
 const LINGER_SHARE: u32 = 8;
-/// Longest pause.
+/// The longest pause between flushes.
 const LINGER_MAX: Duration = Duration::from_micros(250);
 
 /// The writers that wait for the next flush.
@@ -47,15 +47,15 @@ pub(super) struct Waiters {
 /// Whether a flush is due, and when it may begin.
 #[derive(Default)]
 pub(super) struct FlushState {
-    /// Something was written that no flush has taken.
+    /// Whether there are writes that no flush has picked up yet.
     is_wanted: bool,
     /// A flush has begun, and has not notified all its waiters yet.
     is_under_way: bool,
-    /// The next flush begins no earlier.
+    /// The earliest time at which the next flush may begin.
     pause_until: Option<Instant>,
 }
 
-/// A flush that has ended.
+/// The result of a flush, and the writers to notify.
 struct Flushed {
     waiting: Waiters,
     result: io::Result<()>,
@@ -74,7 +74,7 @@ impl Shared {
             .map(drop)
     }
 
-    /// Step 1: requests a flush.
+    /// Requests a flush.
     pub(super) fn want_flush(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         if sabotage::forgets_fsync() {
             return std::mem::take(&mut state.waiting).complete(&Ok(()));
@@ -86,7 +86,7 @@ impl Shared {
         }
     }
 
-    /// Publishes the unflushed bytes. Commit marks request no flush, so alone they count as none.
+    /// Updates `unflushed_bytes`. Reports zero if only commit marks are pending, since they request no flush.
     fn count_unflushed(&self, state: &State) {
         let bytes = if state.flushing.is_wanted {
             state.log.unsynced_bytes()
@@ -147,7 +147,7 @@ impl Shared {
         true
     }
 
-    /// Step 2: makes all that was written durable. Blocks.
+    /// Writes and syncs all pending changes. Blocks.
     fn flush(&self, files: &mut Option<Files>) -> Flushed {
         let begun = Instant::now();
         let mut state = self.state.lock();
@@ -208,7 +208,7 @@ impl Shared {
     }
 }
 
-/// Returns the offsets of what was written.
+/// Writes and syncs the changes, turning a panic into an error. Returns the range of offsets written.
 fn write(files: &mut Files, changes: Changes) -> io::Result<std::ops::Range<u64>> {
     let start = files.end();
     let written = catch_unwind(AssertUnwindSafe(|| files.write(changes)));
@@ -223,7 +223,7 @@ impl FlushState {
 }
 
 impl Waiters {
-    /// Returns how long to wait for the next writes of these waiters. A lone writer never waits.
+    /// Returns how long to delay the next flush, so that these writers can join it. A lone writer causes no delay.
     fn pause_after(&self, took: Duration) -> Option<Duration> {
         (self.entries > 1 && took >= LINGER_FROM).then(|| (took / LINGER_SHARE).min(LINGER_MAX))
     }

@@ -36,7 +36,7 @@ fn blank(index: u64) -> CellEntry {
     }
 }
 
-/// Appends blanks. What it returns resolves when they are durable.
+/// Appends blank entries. The returned future resolves when they are durable.
 async fn append(
     log: &LogStore,
     indexes: std::ops::Range<u64>,
@@ -49,7 +49,7 @@ async fn append(
     async move { appended.await.expect("told") }
 }
 
-/// A disk that flushes when the test says so.
+/// A disk whose flushes the test runs manually.
 struct ByHand(mpsc::Sender<Flush>);
 
 impl SlowDisk for ByHand {
@@ -58,7 +58,7 @@ impl SlowDisk for ByHand {
     }
 }
 
-/// A log on such a disk, and what does the flush that is due.
+/// Opens a log on a manually flushed disk. Also returns a function that runs the pending flush.
 fn by_hand(options: &LogOptions, failure: Failure) -> (LogStore, impl Fn() + use<>) {
     let (disk, flushes) = mpsc::channel();
     let disk = Arc::new(ByHand(disk));
@@ -66,7 +66,7 @@ fn by_hand(options: &LogOptions, failure: Failure) -> (LogStore, impl Fn() + use
     (log, move || flushes.try_recv().expect("a flush is due")()())
 }
 
-/// A disk that has failed once may have lost what it was given: nothing after that can be trusted.
+/// After one failed flush the disk may have lost writes, so no later flush can be trusted.
 #[tokio::test]
 async fn a_failed_flush_is_reported_to_its_waiters_and_is_final() {
     let directory = TempDir::new().expect("temporary directory");
@@ -74,7 +74,7 @@ async fn a_failed_flush_is_reported_to_its_waiters_and_is_final() {
     let failure = Failure::default();
     let (mut log, flush) = by_hand(&options, failure.clone());
 
-    // More than a segment holds, and the next one cannot be made.
+    // Append more than one segment holds. Creating the next segment will fail, as the directory is removed.
     let appended = append(&log, 0..SEGMENT_BYTES_MIN / 32).await;
     let (mut voter, vote) = (log.clone(), CellVote::new(1, 1));
     let mut voted = std::pin::pin!(voter.save_vote(&vote));
@@ -119,7 +119,7 @@ async fn appending_waits_for_room_until_it_is_flushed_or_will_never_be() {
     }
 }
 
-/// openraft's core has heartbeats to answer meanwhile.
+/// A busy disk must not block openraft's core, which has to answer heartbeats.
 #[tokio::test]
 async fn while_the_disk_is_busy_writers_and_readers_go_on_in_the_next_segment() {
     let directory = TempDir::new().expect("temporary directory");
@@ -144,7 +144,7 @@ async fn while_the_disk_is_busy_writers_and_readers_go_on_in_the_next_segment() 
     assert_eq!(log.read_committed().await.expect("read"), committed);
 }
 
-/// The task may be openraft's core under a flood of reads, and the job a client's SQL.
+/// In production the busy task may be openraft's core under many reads, and the blocked job a client's SQL.
 #[tokio::test(flavor = "multi_thread")]
 async fn neither_a_busy_task_nor_a_blocked_job_that_a_flush_starts_stops_later_flushes() {
     let directory = TempDir::new().expect("temporary directory");
@@ -169,7 +169,7 @@ async fn neither_a_busy_task_nor_a_blocked_job_that_a_flush_starts_stops_later_f
             tokio::task::coop::consume_budget().await;
         }
     }));
-    // It waits before the flush can end.
+    // Poll once, so that the task is already waiting when the flush completes.
     assert!(futures_util::FutureExt::now_or_never(&mut follows).is_none());
     drop(files);
     let threads = thread.await.expect("it runs");
@@ -224,7 +224,7 @@ async fn segments_follow_each_other_while_others_read() {
     assert!(all.iter().map(|entry| entry.index()).eq(0..count));
 }
 
-/// A mark of what is committed goes with a later flush. It comes before, during or after this one, as the threads have it.
+/// A commit mark is written with a later flush. Depending on scheduling, it arrives before, during or after the append's flush.
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "finer than the runtime's timer")]
 async fn idle_log_has_no_bytes_that_wait_for_the_disk() {

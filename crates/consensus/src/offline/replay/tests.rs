@@ -1,4 +1,4 @@
-//! What is at stake: a recovery that drops an acknowledged entry, or prefers one that a later leader replaced.
+//! Recovery must not drop an acknowledged entry, or prefer one that a later leader replaced.
 
 #![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
@@ -22,13 +22,13 @@ fn entry(term: u64, index: u64, proposal: Proposal) -> Record {
     Record::Entry(StoredLogId { term, index }, payload)
 }
 
-/// An entry whose transaction begins at `seq`. Its number of pages is its term, which tells it from its rivals.
+/// An entry whose transaction begins at `seq`. It has `term` pages, to distinguish it from conflicting entries.
 fn write(term: u32, index: u64, seq: u64) -> Record {
     let command = Command::Transaction(transaction(seq, term));
     entry(term.into(), index, command.into())
 }
 
-/// A data directory whose manifest has the database at sequence number 1, behind entry 0.
+/// A data directory whose manifest has the database at sequence number 1, as of entry 0.
 fn voter(records: &[Record]) -> TempDir {
     let home = TempDir::new().unwrap();
     let chain = Manifest {

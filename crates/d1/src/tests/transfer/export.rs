@@ -50,7 +50,7 @@ async fn export_is_polled_to_its_end_and_fetched_under_a_link() {
             Some(disposition.as_str())
         );
     }
-    // An answer may be lost on its way, and no client may get the result of another job.
+    // A poll can be repeated, since its response may be lost. It must never return another job's result.
     let again = world.export(poll.clone()).await;
     assert_eq!(again["result"]["filename"], json!(name));
     world

@@ -35,14 +35,14 @@ async fn uploaded_file_is_imported_once_and_its_result_can_be_fetched_again() {
     assert_eq!(script.statements[0].sql, SQL);
     assert!(script.call.request.is_some());
     world.has_files(0).await;
-    // An answer may be lost on its way.
+    // Polls and ingests can be repeated, since a response may be lost.
     for again in [world.poll().await, world.ingest(SQL.as_bytes()).await] {
         assert_eq!(again, ended);
     }
     let told = world.poll_at("of another").await;
     assert_eq!(told["success"], json!(false));
     assert_eq!(told["error"], json!(NOT_IMPORTING));
-    // Begun again, it is another import: with a file of its own.
+    // A new `init` starts another import, which needs its own upload.
     assert!(world.init(SQL.as_bytes()).await["upload_url"].is_string());
     let other = b"SELECT 1";
     let refused = world.ingest(other).await;
@@ -73,7 +73,7 @@ async fn import_asked_for_with_a_request_id_counts_once_over_a_change_of_leader(
             .header("tidemark-request-id", id)
             .await
             .result();
-        // The node has forgotten its answer, not that it was done.
+        // The node has evicted the import's answer, but still records that it ran.
         assert_eq!(ended["status"], json!("complete"), "{ended}");
         assert_eq!(ended["result"]["num_queries"], json!(0));
         assert!(ended["result"]["meta"].is_object());
@@ -83,7 +83,7 @@ async fn import_asked_for_with_a_request_id_counts_once_over_a_change_of_leader(
             Some(id.to_owned())
         );
     }
-    // What the gateway reads beside is not done under it.
+    // The gateway's own reads do not use the import's request id.
     let executed = leader.node.executed();
     let reads = executed.iter().filter(|e| e.rules == Rules::Request);
     assert!(reads.clone().count() > 0);
@@ -117,7 +117,7 @@ async fn failed_file_is_begun_anew_by_the_next_client() {
     world.upload(SQL.as_bytes()).await;
     let ended = world.ingest(SQL.as_bytes()).await;
     assert_eq!(ended["status"], json!("error"));
-    // A client that lost that answer gets it again. A client that begins anew does not.
+    // A retry gets the same error. A client that uploads the file again starts a new import.
     assert_eq!(world.ingest(SQL.as_bytes()).await, ended);
     let held = Reply::Held(Arc::clone(&until), ran(2));
     world.node.script_files([held]);
@@ -154,7 +154,7 @@ async fn import_goes_on_between_polls_and_is_the_only_one() {
     let begun = world.ingest(SQL.as_bytes()).await;
     assert_eq!(begun["status"], json!("active"));
     assert_eq!(begun["messages"], json!(["Starting import..."]));
-    // What is asked twice is done once.
+    // Repeated requests do not start a second import.
     let at = begun["at_bookmark"].as_str().unwrap();
     assert_eq!(world.poll_at("x").await["error"], json!(NOT_IMPORTING));
     for again in [

@@ -94,7 +94,7 @@ async fn unknown_link_leads_nowhere_at_any_node() {
             got.failure(404, 7400, "bad_request");
         }
     }
-    // A ring of nodes that each believe in another must not spin.
+    // Nodes that each take another for the leader must not forward in a loop.
     for method in [Method::PUT, Method::GET] {
         let folder = if method == Method::PUT {
             "uploads"

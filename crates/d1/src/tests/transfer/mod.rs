@@ -49,7 +49,7 @@ impl World {
         Self::with(Double::leading(), |_| {}, |_| {}).await
     }
 
-    /// A node that passes on what it can, to this one.
+    /// Starts a node that forwards all requests to `leader`.
     async fn behind(leader: &Server) -> Self {
         let node = Double::following(&leader.base);
         node.forward_all();
@@ -102,7 +102,7 @@ impl World {
             .await
     }
 
-    /// Sends a file to where `init` says.
+    /// Calls `init`, and uploads the file to the returned URL.
     async fn upload(&self, file: &[u8]) -> TestResponse {
         let invited = self.init(file).await;
         let url = invited["upload_url"].as_str().expect("a link");
@@ -124,7 +124,7 @@ impl World {
         files.unwrap().count()
     }
 
-    /// Waits until so many files are there.
+    /// Waits until the spool has `count` files.
     async fn has_files(&self, count: usize) {
         let there = async {
             while self.spooled() != count {

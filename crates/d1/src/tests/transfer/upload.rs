@@ -18,7 +18,7 @@ async fn upload_that_never_ends_ends_with_its_link() {
         let (mut from, mut to) = client.split();
         let drip = async {
             loop {
-                // Once it is refused nobody listens any more.
+                // Ignore write errors: the server stops reading once it has rejected the upload.
                 let _ = to.write_all(b" ").await;
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

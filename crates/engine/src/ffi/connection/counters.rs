@@ -1,7 +1,7 @@
 //! `last_insert_rowid()`, `changes()` and `total_changes()` of the client whose statements run.
 //!
-//! SQLite lets us set the first. For the other two there are functions of our own under their names, which answer the
-//! client's value until SQLite has counted a row for that client.
+//! SQLite lets us set the first. We override the other two with functions that return the client's value until SQLite has counted a
+//! row for that client.
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
@@ -14,18 +14,18 @@ use super::{Code, Connection, Context};
 /// How SQLite's counters relate to the client's.
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
-    /// The client's `changes()` before the statement in hand.
+    /// The client's `changes()` before the current statement.
     changes: Cell<i64>,
-    /// SQLite's `changes()` and `total_changes()` at that time.
+    /// SQLite's `changes()` and `total_changes()` before the current statement.
     before: Cell<(i64, i64)>,
-    /// What has to be added to SQLite's `total_changes()`.
+    /// The client's `total_changes()` minus SQLite's.
     total: Cell<i64>,
-    /// A trigger of the statement asks. It usually means the statement before it, which may have changed no row.
+    /// A trigger calls `changes()`. That usually refers to the trigger's previous statement, which may have changed no row.
     is_in_trigger: Cell<bool>,
 }
 
 impl Connection {
-    /// Puts our functions in the place of SQLite's.
+    /// Overrides SQLite's `changes()` and `total_changes()`.
     pub(super) fn add_counters(&self, context: *mut c_void) -> Result<(), Code> {
         type Function =
             unsafe extern "C" fn(*mut c::sqlite3_context, c_int, *mut *mut c::sqlite3_value);
@@ -60,7 +60,7 @@ impl Connection {
             .set(counters.total_changes.wrapping_sub(total));
     }
 
-    /// The counters behind the last statement.
+    /// Returns the client's counters after the last statement.
     pub(crate) fn counters(&self) -> Counters {
         let offsets = &self.context.offsets;
         Counters {
@@ -70,7 +70,7 @@ impl Connection {
         }
     }
 
-    /// Runs a statement. `changes_rows`: it is an INSERT, UPDATE or DELETE.
+    /// Runs a statement and updates the client's counters. `changes_rows` is true for INSERT, UPDATE and DELETE.
     pub(crate) fn counting<R>(
         &self,
         changes_rows: bool,
@@ -97,7 +97,7 @@ impl Connection {
 /// # Safety
 /// The connection is open.
 unsafe fn counted(connection: *mut c::sqlite3) -> (i64, i64) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that the connection is open.
     unsafe {
         (
             c::sqlite3_changes64(connection),
@@ -115,7 +115,7 @@ unsafe extern "C" fn x_changes(
     unsafe {
         let offsets = &(*c::sqlite3_user_data(call).cast::<Context>()).offsets;
         let now @ (changes, _) = counted(c::sqlite3_context_db_handle(call));
-        // A statement of a trigger that changed no row leaves no trace where the count was 0 before.
+        // If `changes()` was 0 already, the counters do not show that a trigger's statement ran and changed no row.
         let is_new = now != offsets.before.get() || (changes == 0 && offsets.is_in_trigger.get());
         c::sqlite3_result_int64(
             call,

@@ -1,4 +1,4 @@
-//! Reports the processor time and the rows of statements to the node's meter, while that is on.
+//! Reports the CPU time and row counts of statements to the node's load meter, if it is enabled.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use tidemark_protocol::LocalId;
 
 use super::Connection;
 
-/// A statement reports its time so far after about this many steps, so that it shows long before it ends.
+/// A statement reports its CPU time about every this many steps, so that a long one is visible while it runs.
 pub(super) const REPORT_STEPS: u64 = 1 << 15;
 
-/// Reports for one connection.
+/// Reports one connection's load.
 #[derive(Debug)]
 pub(super) struct Reporter {
     budget: Arc<Budget>,
     database: LocalId,
-    /// The processor time of the thread up to which the running request is reported.
+    /// The thread's CPU time at the running request's last report.
     reported: Cell<Option<Duration>>,
 }
 
@@ -42,7 +42,7 @@ impl Reporter {
 }
 
 impl Connection {
-    /// Reports the later statements as those of this database.
+    /// Attributes the load of the following statements to `database`.
     pub(crate) fn report_load(&self, budget: &Arc<Budget>, database: LocalId) {
         self.context.reporter.get_or_init(|| Reporter {
             budget: Arc::clone(budget),

@@ -10,8 +10,8 @@ use super::memory_limit;
 use crate::ffi::Code;
 use crate::ffi::double_quotes::x_log;
 
-/// Bytes behind each allocation that SQLite does not know of. Where FTS5 merges row ids for a prefix it writes up to 8
-/// bytes past its buffer, if some of them are negative (CVE-2026-119373; mended in SQLite 3.54.0).
+/// Bytes of padding after each allocation, hidden from SQLite. When FTS5 merges row ids for a prefix it writes up to 8 bytes past its
+/// buffer, if some of them are negative (CVE-2026-119373; fixed in SQLite 3.54.0).
 const SPARE: c_int = 16;
 
 /// Bytes at the end of each allocation that are cleared. libSQL does not fill the padding at the end of vectors of 8 bits and
@@ -22,7 +22,7 @@ const CLEARED: usize = 32;
 const LOOKASIDE_SLOT_BYTES: c_int = 1200;
 const LOOKASIDE_SLOTS: c_int = 5;
 
-/// What SQLite allocates with by itself.
+/// SQLite's default allocator.
 struct Own {
     malloc: unsafe extern "C" fn(c_int) -> *mut c_void,
     realloc: unsafe extern "C" fn(*mut c_void, c_int) -> *mut c_void,
@@ -32,8 +32,7 @@ struct Own {
 
 static OWN: OnceLock<Own> = OnceLock::new();
 
-/// Initialises SQLite. Without its account of memory: nobody asks for it, and each allocation would take a lock that all
-/// databases share.
+/// Initialises SQLite. Its memory statistics are disabled: they are unused, and would take a global lock for each allocation.
 pub(in crate::ffi) fn initialize() -> Result<(), Code> {
     static CODE: OnceLock<c_int> = OnceLock::new();
     // SAFETY: nothing of SQLite is used before this, nor are its settings changed afterwards. Each option takes the
@@ -64,9 +63,9 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
         if set != c::SQLITE_OK {
             return set;
         }
-        // Should it be refused, allocations cost more.
+        // A failure is ignored: it only makes allocations slower.
         let _ = c::sqlite3_config(c::SQLITE_CONFIG_MEMSTATUS, 0 as c_int);
-        // By default each connection takes 130 KiB in advance. Should these be refused, connections cost more.
+        // By default each connection preallocates 130 KiB. A failure is ignored: it only costs memory.
         let (no_buffer, none) = (ptr::null_mut::<c_void>(), 0 as c_int);
         let _ = c::sqlite3_config(c::SQLITE_CONFIG_PAGECACHE, no_buffer, none, none);
         let _ = c::sqlite3_config(
@@ -116,7 +115,7 @@ unsafe extern "C" fn x_realloc(memory: *mut c_void, bytes: c_int) -> *mut c_void
     let (Some(own), Some(whole)) = (OWN.get(), bytes.checked_add(SPARE)) else {
         return ptr::null_mut();
     };
-    // SAFETY: as above.
+    // SAFETY: forwards SQLite's call to its default allocator.
     unsafe {
         if memory_limit::is_kept() && !memory_limit::take(bytes - x_size(memory)) {
             return ptr::null_mut();
@@ -129,7 +128,7 @@ unsafe extern "C" fn x_free(memory: *mut c_void) {
     let Some(own) = OWN.get() else {
         return;
     };
-    // SAFETY: as above.
+    // SAFETY: forwards SQLite's call to its default allocator.
     unsafe {
         if memory_limit::is_kept() {
             memory_limit::take(-x_size(memory));
@@ -140,7 +139,7 @@ unsafe extern "C" fn x_free(memory: *mut c_void) {
 
 unsafe extern "C" fn x_size(memory: *mut c_void) -> c_int {
     match OWN.get() {
-        // SAFETY: as above.
+        // SAFETY: forwards SQLite's call to its default allocator.
         Some(own) if !memory.is_null() => unsafe { (own.size)(memory) - SPARE },
         _ => 0,
     }
@@ -154,7 +153,7 @@ mod tests {
     fn every_allocation_has_bytes_to_spare() {
         initialize().expect("initialised");
         let own = OWN.get().expect("asked for");
-        // SAFETY: what was allocated here is asked for its size, grown and freed once.
+        // SAFETY: the memory is allocated here, grown, measured, and freed once.
         unsafe {
             let mut memory = c::sqlite3_malloc64(64);
             for bytes in [64, 1000] {

@@ -1,7 +1,7 @@
 //! Reserves the memory of running statements and of their answers from the node's budget.
 //!
-//! A value may have 64 MiB, and one statement may hold hundreds of them: `max(randomblob(…), randomblob(…), …)`. Without a
-//! bound that ends the process, and with it every database of the node.
+//! A value may have 64 MiB, and one statement may hold hundreds of them: `max(randomblob(…), randomblob(…), …)`. Without a limit,
+//! that would kill the process, and with it every database of the node.
 //!
 //! Each thread counts for the statement that it runs, and draws on the shared budget half a mebibyte at a time. So small
 //! statements never contend for it. Compiling a statement and reading a schema count too. Other allocations are neither counted nor
@@ -20,7 +20,7 @@ use tidemark_protocol::render::{AnswerLimit, ResultSink};
 
 use super::Connection;
 
-/// What a thread takes from the budget at once, at least.
+/// The minimum number of bytes that a thread reserves from the budget at once.
 const PORTION: i64 = 512 << 10;
 
 thread_local! {
@@ -36,14 +36,14 @@ thread_local! {
     };
 }
 
-/// The account of the statement that a thread runs. `used <= taken`, but for the moment in which more is taken.
+/// Memory accounting for the statement that a thread runs. `used <= taken`, except while more is being reserved.
 struct Here {
     is_kept: Cell<bool>,
     used: Cell<i64>,
     taken: Cell<i64>,
-    /// What earlier statements on this thread have allocated and not freed, such as parts of a schema.
+    /// Bytes that earlier statements on this thread have allocated and not freed, such as parts of a schema.
     left_over: Cell<i64>,
-    /// It has what was taken, unless no node owns the connection. Without a destructor, the thread's state is cheaper to reach.
+    /// The reserved bytes, or `None` outside a node. `ManuallyDrop`, as a thread-local without a destructor is faster.
     reservation: ManuallyDrop<Cell<Option<Reservation<&'static Pool>>>>,
     /// Why the last statement got no more memory.
     refused: Cell<Option<NoMemory>>,
@@ -51,18 +51,18 @@ struct Here {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NoMemory {
-    /// The statement alone would take more than the pool of this size.
+    /// The statement alone needs more than the whole pool, whose size is given.
     Ever(usize),
-    /// Others have it.
+    /// Other statements are using the pool's memory.
     Now,
 }
 
-/// The account of one statement, on the thread that runs it. Closed when dropped. It must not be leaked.
+/// A guard that counts this thread's SQLite allocations for one statement until dropped. It must not be leaked.
 #[derive(Debug)]
 pub(crate) struct MemoryAccount<'c>(PhantomData<&'c Connection>);
 
 impl Connection {
-    /// Opens the account of a statement. `None`: a statement around this one has it already.
+    /// Starts counting a statement's memory. Returns `None` if an enclosing statement is being counted already.
     pub(crate) fn open_account(&self) -> Option<MemoryAccount<'_>> {
         HERE.with(|here| {
             here.refused.set(None);
@@ -83,7 +83,7 @@ impl Connection {
         sink.reserve(&|bytes| self.answer_memory(bytes))
     }
 
-    /// Lets the sink reserve the memory for a long value, before it gets that.
+    /// Lets the sink reserve memory for a long value before receiving the value.
     #[cold]
     pub(crate) fn reserve_cell(
         &self,
@@ -106,12 +106,12 @@ impl Connection {
     }
 }
 
-/// Memory that a function of ours has allocated for the statement that runs here. It counts until this is dropped.
+/// Memory that one of our SQL functions allocated. It is charged to this thread's statement until dropped.
 #[derive(Debug, Default)]
 pub(crate) struct OwnMemory(Cell<c_int>);
 
 impl OwnMemory {
-    /// Counts so many bytes in all, and returns whether there was so much.
+    /// Grows the charge to `bytes` in total. Returns false if the budget is exhausted.
     pub(crate) fn grow_to(&self, bytes: usize) -> bool {
         let more = c_int::try_from(bytes).unwrap_or(c_int::MAX) - self.0.get();
         let is_taken = take(more);
@@ -141,7 +141,7 @@ impl Drop for MemoryAccount<'_> {
 }
 
 impl Here {
-    /// Takes more from the budget, and returns whether there was so much.
+    /// Reserves `more` bytes from the budget. Returns false if they are not available.
     fn take_more(&self, more: i64) -> bool {
         let mut reservation = self.reservation.take();
         let refused = reservation.as_mut().and_then(|reservation| {
@@ -173,17 +173,17 @@ pub(crate) fn has_much_left_over() -> bool {
     HERE.with(|here| here.left_over.get() > PORTION && here.left_over.take() > 0)
 }
 
-/// Why the last statement on this thread got no more memory, if that was so.
+/// Returns why the last statement on this thread was refused memory, if it was.
 pub(crate) fn refusal() -> Option<NoMemory> {
     HERE.with(|here| here.refused.get())
 }
 
-/// Notes that the statement that runs here lacks memory of another pool.
+/// Records that this thread's statement was refused memory by a pool other than the statement pool.
 pub(crate) fn refuse() {
     HERE.with(|here| here.refused.set(Some(NoMemory::Now)));
 }
 
-/// Takes memory for the statement that runs here, or gives it back (below 0). False: there is no more for it.
+/// Charges `bytes` to this thread's statement, or releases them if negative. Returns false if the budget is exhausted.
 pub(super) fn take(bytes: c_int) -> bool {
     HERE.with(|here| {
         if !here.is_kept.get() {

@@ -1,4 +1,4 @@
-//! Reserves what a connection keeps between its transactions from the node's budget.
+//! Reserves the memory that a connection keeps between its transactions from the node's budget.
 //!
 //! Each cache is small, but a node may have thousands. While a statement runs, what its cache gains counts as the statement's
 //! memory. Afterwards the connection keeps it only if the pool has room. Otherwise the next transaction reads its pages again,
@@ -14,7 +14,7 @@ use super::Connection;
 const CONNECTION_BYTES: usize = 64 << 10;
 /// A schema up to this size never makes its connection close.
 const SMALL_SCHEMA_BYTES_MAX: usize = 16 << 10;
-/// A database in use needs so many connections, whatever its schema takes.
+/// The number of connections that an active database needs, however large its schema is.
 const NEEDED_CONNECTIONS: usize = 3;
 
 impl Connection {
@@ -31,7 +31,7 @@ impl Connection {
             && (memory.amount() > 0 || memory.try_grow(CONNECTION_BYTES))
     }
 
-    /// To be called when a transaction has ended, or waits for its client.
+    /// Reserves the page cache's memory, or else empties the cache. Call when a transaction ends or waits for its client.
     pub(crate) fn reserve_or_empty_cache(&self) {
         if self.context.has_compiled.get() {
             self.measure_schema();
@@ -55,7 +55,7 @@ impl Connection {
 
     pub(super) fn status_bytes(&self, what: c_int) -> usize {
         let (mut bytes, mut highest) = (0, 0);
-        // SAFETY: the connection is open, and both places are ours.
+        // SAFETY: the connection is open, and both out-pointers are valid.
         unsafe { c::sqlite3_db_status(self.raw, what, &raw mut bytes, &raw mut highest, 0) };
         usize::try_from(bytes).unwrap_or_default()
     }

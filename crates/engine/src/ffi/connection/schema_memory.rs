@@ -31,7 +31,7 @@ impl SchemaMemory {
 }
 
 impl Connection {
-    /// To be called whenever the schema may have changed.
+    /// Measures the schema's memory, unless it was measured recently. Call whenever the schema may have changed.
     #[cold]
     pub(super) fn measure_schema(&self) {
         let is_due = |it: &Charge| it.schema.borrow().next_measurement <= Instant::now();

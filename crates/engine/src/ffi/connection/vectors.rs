@@ -38,7 +38,7 @@ impl Connection {
         }))
     }
 
-    /// Ends what [`Context::watch_nested`] began. Returns the first failure of our own work in the statement.
+    /// Stops the tracing that [`Context::watch_nested`] started. Returns the trace callback's error, if any.
     pub(crate) fn unwatch_nested(&self) -> Result<(), Code> {
         let Some(outcome) = self.context.watched.take() else {
             return Ok(());
@@ -50,7 +50,7 @@ impl Connection {
 }
 
 impl Context {
-    /// Has [`before_node_is_deleted`] called until the client's statement ends.
+    /// Traces nested statements in order to call [`before_node_is_deleted`], until the client's statement ends.
     pub(super) fn watch_nested(&self) {
         if self.watched.get().is_some() {
             return;
@@ -72,7 +72,7 @@ impl Context {
 }
 
 impl Block<'_> {
-    /// Reads so many bytes from an offset on. SQLite refuses what lies beyond the end.
+    /// Reads `bytes` bytes at `offset`. A read past the end fails.
     pub(crate) fn read(&self, offset: u64, bytes: u64) -> Result<Vec<u8>, Code> {
         let mut read = vec![0; usize::try_from(bytes).map_err(|_| Code(Code::TOOBIG))?];
         let (bytes, offset) = (small(bytes)?, small(offset)?);

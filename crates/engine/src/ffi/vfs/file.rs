@@ -15,7 +15,7 @@ use tidemark_host::budget::CachedFile;
 use super::answer;
 use crate::files::sqlite_files::{FILE_LOCK, Held, INDEX_LOCKS, SqliteFiles};
 
-/// This and the characteristics are what SQLite's own VFS says. They decide what it writes into the WAL.
+/// The sector size and device characteristics match SQLite's own VFS, because they affect what it writes to the WAL.
 const SECTOR_BYTES: c_int = 4096;
 
 static METHODS: c::sqlite3_io_methods = c::sqlite3_io_methods {
@@ -40,14 +40,14 @@ static METHODS: c::sqlite3_io_methods = c::sqlite3_io_methods {
     xUnfetch: None,
 };
 
-/// SQLite sees the first field.
+/// Our subclass of `sqlite3_file`. SQLite sees only the first field.
 #[repr(C)]
 pub(super) struct VfsFile {
     base: c::sqlite3_file,
-    /// Those of its VFS, which outlives it.
+    /// Owned by the VFS, which outlives this file.
     files: *const SqliteFiles,
     kind: Kind,
-    /// Whether it has mapped the index of the WAL.
+    /// Whether this handle has mapped the WAL index.
     is_mapped: bool,
     held: Held,
 }
@@ -86,7 +86,7 @@ impl VfsFile {
     }
 
     fn files<'f>(&self) -> &'f SqliteFiles {
-        // SAFETY: see the field. The callers use them only during one call of SQLite's.
+        // SAFETY: the VFS owns the files and outlives `self`. Callers use the reference only during one SQLite callback.
         unsafe { &*self.files }
     }
 
@@ -102,7 +102,7 @@ impl VfsFile {
     }
 }
 
-/// Opens a WAL once more. SQLite's own sync may not report a failure of the disk that this handle has heard of.
+/// Opens a second handle to a WAL. An I/O error that this handle returns may not be reported again by SQLite's sync.
 ///
 /// # Safety
 /// `file` is open, and nobody else uses it.
@@ -217,11 +217,11 @@ unsafe extern "C" fn x_sync(file: *mut c::sqlite3_file, _flags: c_int) -> c_int 
 }
 
 unsafe extern "C" fn x_file_size(file: *mut c::sqlite3_file, size: *mut i64) -> c_int {
-    // SAFETY: see `with`. SQLite passes a place for the answer.
+    // SAFETY: see `with`. SQLite passes a valid out-pointer.
     unsafe {
         with(file, |it| {
             let bytes = (it.on_disk(DiskFile::size)).map_err(|_| c::SQLITE_IOERR_FSTAT)?;
-            // SQLite takes a file without bytes for a new database, and deletes its WAL. Ours can only be damaged.
+            // Never report an empty database file: SQLite would treat it as new and delete its WAL. Ours is empty only if damaged.
             let least = u64::from(matches!(it.kind, Kind::Main(_)));
             *size = bytes.max(least).cast_signed();
             Ok(())
@@ -258,9 +258,9 @@ unsafe extern "C" fn x_unlock(file: *mut c::sqlite3_file, level: c_int) -> c_int
     unsafe { with(file, unlock) }
 }
 
-/// SQLite asks this under the shared lock, beside which nobody has a higher one.
+/// Always reports false: the caller holds the shared lock, which here excludes every higher lock.
 unsafe extern "C" fn x_check_reserved_lock(_: *mut c::sqlite3_file, is_held: *mut c_int) -> c_int {
-    // SAFETY: SQLite passes a place for the answer.
+    // SAFETY: SQLite passes a valid out-pointer.
     unsafe { *is_held = 0 };
     c::SQLITE_OK
 }
@@ -284,7 +284,7 @@ unsafe extern "C" fn x_shm_map(
     _extend: c_int,
     region: *mut *mut c_void,
 ) -> c_int {
-    // SAFETY: see `with`. SQLite passes a place for the answer. The region consists of atomics, so SQLite may write to it.
+    // SAFETY: see `with`. SQLite passes a valid out-pointer. The region consists of atomics, so SQLite may write to it.
     unsafe {
         with(file, |it| {
             let mut index = it.files().index.lock();

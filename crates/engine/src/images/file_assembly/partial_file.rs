@@ -1,8 +1,8 @@
 //! The pages of an image that have arrived so far: `main.db.part`, with each page at its place and holes between them.
 //!
-//! The file claims nothing, so no crash can make it wrong. Opening it hashes what it really holds. A page that was torn, lost or
-//! sent for another state then differs from the peer's, and is sent again. The file is removed if a write or a sync fails,
-//! because the kernel may then show pages that the disk lacks.
+//! The file has no metadata that a crash could make wrong. Opening it hashes what it really holds. A page that was torn, lost or sent
+//! for another state then differs from the peer's, and is sent again. The file is removed if a write or a sync fails, because the
+//! kernel may then show pages that the disk lacks.
 
 use std::io;
 
@@ -33,7 +33,7 @@ impl PartialFile {
         directory.join(NAME)
     }
 
-    /// Hashes what an earlier try has left, if anything.
+    /// Hashes the pages left by an earlier attempt, if any.
     pub(super) fn open(directory: &DiskPath) -> Result<Self, EngineError> {
         let mut partial = Self {
             path: Self::path_in(directory),
@@ -71,7 +71,7 @@ impl PartialFile {
         }
         self.hashes[index(page)] = page_hash(page, image);
         self.unsynced += PAGE_SIZE;
-        // The log on the same disk never waits for more than these.
+        // Sync in small steps, so that a sync of the Raft log on the same disk never waits behind much data.
         if self.unsynced >= STEP_BYTES {
             self.unsynced = 0;
             self.with_file("sync", |file| file.sync_data())?;
@@ -132,7 +132,7 @@ impl PartialFile {
     }
 
     fn open_file(&self) -> io::Result<DiskFile> {
-        // A file that has vanished with its pages must not come back empty.
+        // Create the file only before its first page. If it vanishes later, that must be an error.
         let is_new = self.hashes.is_empty();
         if let Some(directory) = self.path.parent().filter(|_| is_new) {
             directory.create_dir_all()?;

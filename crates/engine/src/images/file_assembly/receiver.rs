@@ -1,10 +1,10 @@
-//! Receives an image in as many tries as it takes.
+//! Receives a database's pages from a peer, and resumes after interrupted attempts.
 //!
-//! 1. Each try offers the peer the hashes of the pages that are here: those of the [`PartialFile`], and for its holes those of
-//!    the old copy. So any peer can continue what another began.
+//! 1. Each attempt sends the peer the hashes of the local pages: those of the [`PartialFile`], and for its holes those of the old
+//!    copy. So any peer can continue what another began.
 //! 2. The pages that differ go into the partial file. The old copy does not change, so a crash loses nothing.
 //! 3. At the end, the hashes must give the checksum of the image's position.
-//! 4. If few pages differ from a sound copy, they become one transaction, the *delta*. Otherwise the old pages fill the holes, and
+//! 4. If few pages differ from an intact copy, they become one transaction, the *delta*. Otherwise the old pages fill the holes, and
 //!    the file replaces the old one. They are copied last, because a peer gives up on a receiver that stalls for minutes.
 //!
 //! # Cached schemas
@@ -33,7 +33,7 @@ const FIRST: PageNo = PageNo(1);
 /// The schema's rows begin in page 1, after these bytes.
 const FILE_HEADER_BYTES: usize = 100;
 
-/// Receives the image of one database. A directory has at most one. Dropping it keeps the pages for the next.
+/// Receives one database's image. A directory has at most one receiver. Received pages stay on disk after a drop.
 #[derive(Debug)]
 pub struct ImageReceiver {
     database: LocalId,
@@ -51,23 +51,23 @@ pub struct Received {
     pub result: Image,
     /// Pages that came from peers.
     pub received: u64,
-    /// Pages that were here.
+    /// Pages reused from local files.
     pub kept: u64,
 }
 
 /// How the old copy gets to the peer's state.
 #[derive(Debug)]
 pub enum Image {
-    /// This durable file replaces it.
+    /// Replace the old copy with this synced file.
     File(Prepared),
-    /// Its owner applies this transaction.
+    /// Apply this transaction to the old copy.
     Delta(Transaction),
-    /// It has that state already.
+    /// The old copy has the peer's state already.
     Same,
 }
 
 impl ImageReceiver {
-    /// Continues with what earlier receivers have left in the database's directory, and reads all of that.
+    /// Opens a receiver, reading and hashing any pages that earlier attempts left in the database's directory.
     pub fn open(directory: &DiskPath, database: LocalId) -> Result<Self, AssemblyError> {
         Ok(Self {
             database,
@@ -89,7 +89,7 @@ impl ImageReceiver {
         PartialFile::discard(directory);
     }
 
-    /// Starts a try. Returns the hashes to send to the peer.
+    /// Starts a transfer attempt. Returns the hashes to send to the peer.
     pub fn offer(&mut self, old: OldPages) -> Arc<Vec<u64>> {
         (self.old, self.target) = (old, None);
         if self.partial.hashes().is_empty() {
@@ -98,7 +98,7 @@ impl ImageReceiver {
         Arc::new(self.hashes())
     }
 
-    /// Ends a try, and returns its old pages. The receiver then holds no snapshot and no open file.
+    /// Ends a transfer attempt, and returns the old copy's pages. The receiver then holds no snapshot and no open file.
     pub fn take_old(&mut self) -> OldPages {
         self.target = None;
         if let Err(error) = self.partial.close() {
@@ -107,7 +107,7 @@ impl ImageReceiver {
         std::mem::take(&mut self.old)
     }
 
-    /// Sets the state that the pages of this try lead to.
+    /// Sets the position and page count of the image in this attempt.
     pub fn begin(&mut self, target: Position, page_count: u32) -> Result<(), AssemblyError> {
         if self.has_begun() {
             return Err(AssemblyError::Unexpected { part: "beginning" });
@@ -119,7 +119,7 @@ impl ImageReceiver {
         Ok(())
     }
 
-    /// Whether [`Self::begin`] was called in this try.
+    /// Whether [`Self::begin`] was called in this attempt.
     pub fn has_begun(&self) -> bool {
         self.target.is_some()
     }
@@ -182,7 +182,7 @@ impl ImageReceiver {
         self.target.ok_or(AssemblyError::Unexpected { part: "end" })
     }
 
-    /// Returns the hash of each page that is here, and zero for the others.
+    /// Returns the hash of each page in the partial file or else the old copy, and zero for missing pages.
     fn hashes(&self) -> Vec<u64> {
         let partial = self.partial.hashes();
         let mut hashes = self.old.hashes.to_vec();
@@ -211,7 +211,7 @@ impl ImageReceiver {
         })
     }
 
-    /// Returns what leads the old copy to the state with these hashes, unless a new file is needed or cheaper.
+    /// Returns the delta from the old copy to the state with `hashes`, or `None` if a new file is needed or cheaper.
     fn delta(&mut self, hashes: &[u64]) -> Result<Option<Image>, AssemblyError> {
         let (next, pages_after) = self.target()?;
         let Some((base, schema_pages)) = self.old.sound.take() else {

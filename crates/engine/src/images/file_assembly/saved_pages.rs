@@ -8,7 +8,7 @@ use tidemark_protocol::PAGE_SIZE;
 use crate::database::Database;
 use crate::files::close_apart;
 
-/// Free space is looked at after this many pages.
+/// Free space is checked every this many pages.
 const LOOK_EVERY_PAGES: u64 = 4096;
 /// Bytes that are left free on the disk, for the log and the databases.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -26,7 +26,7 @@ pub struct SavedPages {
 }
 
 impl SavedPages {
-    /// Makes a queue for so many pages on the disk of the database.
+    /// Creates a queue for `expected` pages on the database's disk.
     pub fn new(database: &Database, expected: usize) -> io::Result<Self> {
         Ok(Self {
             directory: database.shared().path.clone(),
@@ -37,7 +37,7 @@ impl SavedPages {
         })
     }
 
-    /// Adds a page. Fails early if the disk has no room to spare for all that are expected.
+    /// Adds a page. Fails early if the disk lacks free space for all expected pages.
     pub fn push(&mut self, image: &[u8; PAGE_SIZE]) -> io::Result<()> {
         let file = self.file.as_ref().expect(OPEN);
         if self.pushed.is_multiple_of(LOOK_EVERY_PAGES) {

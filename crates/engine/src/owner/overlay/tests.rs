@@ -1,5 +1,5 @@
-//! The overlay against plain SQLite: the same statements on both, savepoints and spills included, which
-//! clients cannot send but SQLite itself uses. At stake: a page of a rolled-back savepoint that survives.
+//! The overlay against plain SQLite: the same statements on both, savepoints and spills included, which clients cannot send but
+//! SQLite itself uses. No page of a rolled-back savepoint may survive.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ use crate::files::genesis;
 use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
 
-/// Of a transaction, in these tests.
+/// Size limit of a transaction in these tests.
 const BYTES_MAX: usize = 2 << 20;
 
 /// A connection over an overlay.
@@ -197,7 +197,7 @@ fn check(seed: u64) {
         spilled,
         "the cache was large enough for everything: nothing was tested"
     );
-    // Everything acknowledged: another connection, without overlay, sees the same.
+    // Once all records are applied, a connection without the overlay sees the same content.
     let waiting = real.lock().pending.len();
     if waiting > 0 {
         apply(&mut real.lock(), waiting);
@@ -217,7 +217,7 @@ fn spills_and_savepoints_come_out_as_in_plain_sqlite() {
     check(u64::from(std::process::id()));
 }
 
-/// Has a transaction fail by its size that inserts so many rows of 10 kB, and looks at what is left of it: nothing.
+/// Checks that a transaction that inserts `rows` rows of 10 kB exceeds the size limit, and leaves no trace.
 #[track_caller]
 fn refuses(rows: u32, in_the_end: bool) {
     let directory = TempDir::new().expect("a directory");
@@ -264,7 +264,7 @@ fn a_transaction_that_outgrows_the_record_is_undone() {
     refuses(300, true);
 }
 
-/// SQLite undoes nothing then: the pages written so far were those of the next transaction.
+/// SQLite rolls back nothing after this failure, so the pages written so far could leak into the next transaction.
 #[test]
 fn a_transaction_that_grows_too_large_while_it_runs_is_undone() {
     refuses(u32::MAX, false);

@@ -1,11 +1,10 @@
 //! Validates the blocks in which FTS5 keeps its index.
 //!
-//! FTS5 trusts them: a length that is wrong lets it write past the end of its memory (CVE-2025-7709, CVE-2026-11822,
-//! CVE-2026-11824, CVE-2026-119374). So nothing that a file brings is handed to it before it has been read here. The
-//! format is described at the beginning of `fts5_index.c` in SQLite's sources.
+//! FTS5 trusts them: a length that is wrong lets it write past the end of its memory (CVE-2025-7709, CVE-2026-11822, CVE-2026-11824,
+//! CVE-2026-119374). So imported blocks are validated here before FTS5 reads them. The format is described at the beginning of
+//! `fts5_index.c` in SQLite's sources.
 //!
-//! An index is a structure record and segments. A segment is a sequence of pages, over which the terms run with the rows
-//! that have them:
+//! An index is a structure record and segments. A segment is a sequence of pages, which list each term with the rows that contain it:
 //!
 //! ```text
 //! page      u16 where the first row id before the first term lies, or 0
@@ -17,18 +16,18 @@
 //!           bytes of positions * 2 + whether it is deleted, positions
 //! ```
 
-/// What an index knows of a row in which a term is.
+/// FTS5's `detail` option: what the index stores for each row that contains a term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Detail {
-    /// Columns and places in them.
+    /// The columns, and the term's offsets in them.
     Full,
-    /// Columns.
+    /// Only the columns.
     Column,
-    /// No more than that it is in the row.
+    /// Only the row id.
     None,
 }
 
-/// Pages of one segment, as the structure record has them.
+/// The page range of one segment, from the structure record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Pages {
     pub(super) segment: u64,
@@ -36,13 +35,13 @@ pub(super) struct Pages {
     pub(super) last: u64,
 }
 
-/// FTS5's bounds of both levels and segments.
+/// FTS5's limit on the number of levels, and of segments.
 const SEGMENTS_MAX: u64 = 2000;
-/// Mark of a structure record that counts what was deleted.
+/// The marker of a version 2 structure record, which has counts of deleted rows.
 const VERSION_2: [u8; 4] = [0xff, 0, 0, 1];
 
-/// Reads a structure record. `None`: it is none, or has more pages of deleted rows in a segment than `blocks`, of which
-/// there are so many in all.
+/// Parses a structure record. Returns `None` if it is invalid, or if a segment claims more pages than `blocks`, the index's total
+/// block count.
 pub(super) fn structure(record: &[u8], blocks: u64) -> Option<Vec<Pages>> {
     let after_cookie = record.get(4..)?;
     let is_version_2 = after_cookie.starts_with(&VERSION_2);
@@ -69,9 +68,9 @@ pub(super) fn structure(record: &[u8], blocks: u64) -> Option<Vec<Pages>> {
                 }
             }
             let is_known = all.iter().any(|known| known.segment == segment);
-            // 0 to 0: all of it has been merged into another.
+            // The range 0 to 0 means that the segment was fully merged into another.
             let is_range = (first > 0 || last == 0) && first <= last && last < 1 << 31;
-            // Every page is a block.
+            // Each page is one block, so a segment cannot have more pages than there are blocks.
             if is_known || !is_range || last - first >= blocks || !(1..1 << 16).contains(&segment) {
                 return None;
             }
@@ -94,7 +93,7 @@ pub(super) struct Segment {
     term: u64,
     /// A term has no row yet.
     lacks_row: bool,
-    /// Bytes of positions that the next page begins with.
+    /// The bytes of the current position list that are still unread. They may be on the next page.
     left: u64,
     /// Column of the last position.
     column: u64,
@@ -115,12 +114,12 @@ impl Segment {
         }
     }
 
-    /// Whether it may end here.
+    /// Whether the segment may end after the pages read so far.
     pub(super) fn is_complete(&self) -> bool {
         !self.lacks_row && self.left == 0
     }
 
-    /// Reads the next page. `None`: FTS5 would not have written it.
+    /// Validates the next page. Returns `None` if it is malformed.
     pub(super) fn read(&mut self, page: &[u8]) -> Option<()> {
         let header = |at: usize| {
             Some(usize::from(u16::from_be_bytes([
@@ -161,13 +160,13 @@ impl Segment {
         Some(())
     }
 
-    /// Rows of a term up to the end of `body`. `is_open`: the next page may go on with them.
+    /// Validates a term's rows up to the end of `body`. With `is_open`, they may continue on the next page.
     fn rows(&mut self, body: &mut Input<'_>, is_open: bool) -> Option<()> {
         while !body.0.is_empty() {
             let _id = body.varint()?;
             self.lacks_row = false;
             if self.detail == Detail::None {
-                // One zero: deleted. Two: deleted, and there again.
+                // One zero byte marks a deleted row, and two mark a row that was deleted and reinserted.
                 for _ in 0..2 {
                     if body.0.first() == Some(&0) {
                         body.skip(1)?;
@@ -182,7 +181,7 @@ impl Segment {
         (is_open || self.is_complete()).then_some(())
     }
 
-    /// Positions of a row, as many as are left of them and there are.
+    /// Validates a row's position list, until the list or `body` ends.
     fn positions(&mut self, body: &mut Input<'_>) -> Option<()> {
         while self.left > 0 && !body.0.is_empty() {
             let before = body.0.len();
@@ -220,12 +219,12 @@ fn terms(page: &[u8], footer: usize) -> Option<Vec<usize>> {
     Some(terms)
 }
 
-/// Bytes that are read from their beginning.
+/// A cursor over the unread bytes.
 #[derive(Debug)]
 struct Input<'b>(&'b [u8]);
 
 impl Input<'_> {
-    /// A number as SQLite writes it: seven bits a byte, the highest first, and all eight of the ninth byte.
+    /// Reads a SQLite varint: seven bits a byte, the highest first, and all eight of the ninth byte.
     fn varint(&mut self) -> Option<u64> {
         let mut number = 0;
         for index in 0..9 {

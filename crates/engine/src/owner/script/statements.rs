@@ -4,7 +4,7 @@ use tidemark_protocol::sql::{skip_to_statement, tokens};
 
 use crate::sql::Texts;
 
-/// The statements of a text, each with its offset, without what is blank before it and the semicolon after it.
+/// Iterates over the statements in SQL text with their offsets, without leading whitespace or the final semicolon.
 #[derive(Debug)]
 pub(super) struct Statements<'t> {
     text: &'t str,
@@ -39,7 +39,7 @@ pub(super) struct Located<'t> {
     pub(super) statement: &'t str,
 }
 
-/// The statement with this number, from 0, over all texts.
+/// Finds a statement by its 0-based index across all SQL strings.
 pub(super) fn place(texts: Texts<'_>, number: usize) -> Option<Located<'_>> {
     let mut all = texts.flat_map(|text| Statements::new(text.sql).map(move |it| (text.sql, it)));
     let (text, (start, statement)) = all.nth(number)?;

@@ -17,29 +17,29 @@ use crate::ffi::{Code, Connection, Prepared, Step, make_apart, with_writable_sch
 use crate::sql::{RunError, engine_error};
 use crate::tools::export::modules;
 
-/// The row of the structure record among FTS5's blocks.
+/// The row id of the structure record in FTS5's data table.
 const STRUCTURE: i64 = 10;
-/// A block's row is the number of its segment, shifted so far, and that of its page.
+/// A block's row id is its segment number shifted left by this, plus its page number.
 const SEGMENT_SHIFT: u32 = 37;
 
-/// A row of the schema that a file wants.
+/// A virtual table that a dump inserts into the schema.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct VirtualTable {
     pub(super) name: String,
     pub(super) sql: String,
-    /// Where the row was: in which text, as which of all statements.
+    /// The index of the SQL string that had the insert. `statement` is its index among all statements.
     pub(super) text: usize,
     pub(super) statement: usize,
 }
 
 enum Failure {
-    /// For what the file says.
+    /// The dump is invalid, with the message for the client.
     Told(String),
-    /// For something else.
+    /// A limit was exceeded, or storage failed.
     Stopped(RunError),
 }
 
-/// Makes the rows, and has SQLite read and check them.
+/// Inserts the virtual tables into the schema, and has SQLite load and check them.
 pub(super) fn make(connection: &Connection, tables: &[VirtualTable]) -> Result<(), RunError> {
     let maker = Maker(connection);
     let each = |work: &dyn Fn(&VirtualTable) -> Result<(), Failure>| {
@@ -68,13 +68,13 @@ pub(super) fn make(connection: &Connection, tables: &[VirtualTable]) -> Result<(
 struct Maker<'c>(&'c Connection);
 
 impl Maker<'_> {
-    /// Sees that a table may be made, and that all that it needs is there and in order.
+    /// Checks that the virtual table is allowed, and that its shadow tables exist and are valid.
     fn check(&self, table: &VirtualTable) -> Result<(), Failure> {
         let sql = terminated(&table.sql)?;
         if let Some(reason) = modules::unsupported(&table.sql) {
             return Err(Failure::Told(reason));
         }
-        // As a client's statement: the authorizer has its say. It is not run.
+        // Compile the statement, without running it, so that the authorizer checks it like a client's.
         let compiled = self.0.prepare(&sql, false);
         let (_, used) = compiled.map_err(|code| self.failed(code))?;
         let module = module(&table.sql, &table.name).filter(|_| used == table.sql.len());
@@ -114,7 +114,7 @@ impl Maker<'_> {
         Ok(())
     }
 
-    /// Reads the blocks of an index of FTS5.
+    /// Validates the blocks of an FTS5 index.
     fn read_index(&self, name: &str, detail: Detail, columns: u64) -> Result<(), Failure> {
         let blocks = quoted(&format!("{name}_data"));
         let damaged = |what: &str| Failure::Told(format!("{what} in {blocks} is damaged"));
@@ -147,7 +147,7 @@ impl Maker<'_> {
         Ok(())
     }
 
-    /// Has `read` look at blocks as long as it likes them, and says whether it liked all.
+    /// Calls `read` on each block in the range until it returns false. Returns whether all blocks were accepted.
     fn blocks(
         &self,
         range: &mut Prepared,
@@ -169,7 +169,7 @@ impl Maker<'_> {
         Ok(true)
     }
 
-    /// Writes the row. SQLite reads the schema anew after the last.
+    /// Inserts the table's schema row. SQLite reloads the schema after the last table.
     fn write(&self, table: &VirtualTable) -> Result<(), Failure> {
         let row = "INSERT INTO sqlite_schema(type, name, tbl_name, rootpage, sql)
                    VALUES('table', ?1, ?1, 0, ?2)";
@@ -179,7 +179,7 @@ impl Maker<'_> {
         bound.step().map(drop).map_err(|code| self.failed(code))
     }
 
-    /// Has the table open what it keeps, and check it.
+    /// Opens the virtual table, and runs SQLite's integrity check on it.
     fn open(&self, table: &VirtualTable) -> Result<(), Failure> {
         let name = quoted(&table.name);
         self.prepare(&format!("SELECT 1 FROM {name} LIMIT 0"))?;
@@ -207,7 +207,7 @@ impl Maker<'_> {
         prepared.map_err(|code| self.failed(code))
     }
 
-    /// SQLite's last failure. What is damaged is what the file brought.
+    /// Classifies SQLite's last error. Corruption here is the fault of the imported dump, not of storage.
     fn failed(&self, code: Code) -> Failure {
         match self.0.stopped() {
             Some(stopped) => Failure::Stopped(stopped.into()),
@@ -224,7 +224,7 @@ fn terminated(sql: &str) -> Result<CString, Failure> {
     CString::new(sql).map_err(|_| Failure::Told("there is a zero in its name".to_owned()))
 }
 
-/// The module of the virtual table of this name that `sql` makes.
+/// Returns the module name, if `sql` creates a virtual table called `name`.
 fn module<'s>(sql: &'s str, name: &str) -> Option<Cow<'s, str>> {
     let mut tokens = tokens(sql).map(|token| token.text);
     let mut is = |word: &str| Some(tokens.next()?.eq_ignore_ascii_case(word));
@@ -237,7 +237,7 @@ fn module<'s>(sql: &'s str, name: &str) -> Option<Cow<'s, str>> {
     tokens.next().map(unquoted)
 }
 
-/// What an index of FTS5 is told to know. Names of options and values may be cut short.
+/// Parses FTS5's `detail` option from a CREATE statement. Option names and values may be abbreviated.
 fn detail(sql: &str) -> Detail {
     let tokens: Vec<(TokenKind, &str)> =
         tokens(sql).map(|token| (token.kind, token.text)).collect();

@@ -1,4 +1,4 @@
-//! Two cheaper ways to track a read, each of which misses a change that a view's way finds.
+//! Shows that two cheaper ways to track the pages of a read each miss a change that `View` detects.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Instant;
@@ -81,7 +81,7 @@ fn a_transaction_of_its_own_notices_a_change() {
 fn a_warm_cache_misses_it() {
     assert!(!notices_a_match(|view| {
         lock(&view.wal).track();
-        // This takes the news that the cache is outdated, so SQLite never gets it.
+        // This call consumes the flag that the cache is stale, so SQLite never sees it.
         assert_eq!(lock(&view.wal).begin_read(), Ok(true));
         search(view, &mut view.borrowed.lock().as_mut().unwrap().reader)
     }));

@@ -1,4 +1,4 @@
-//! What the schema says about a table, its columns and its indexes.
+//! The definition of a table, its columns and its indexes, read from the schema.
 
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::sql::{Token, TokenKind, tokens, unquoted};
@@ -11,7 +11,7 @@ use crate::sql::vectors::{VECTOR_INDEX, calls_marker};
 
 /// Names of the rowid, unless a column has them.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
-/// What `PRAGMA index_xinfo` has in place of a column's number.
+/// The column number that `PRAGMA index_xinfo` reports for an expression.
 const EXPRESSION: i64 = -2;
 
 pub(super) struct Definition {
@@ -20,7 +20,7 @@ pub(super) struct Definition {
     pub(super) columns: Vec<Column>,
     /// The primary key comes first, because SQLite builds the other indexes of a table without rowids from it.
     indexes: Vec<Index>,
-    /// The type and text of each of its indexes and triggers that has a text, in the order of their creation.
+    /// The type and SQL of the table's explicit indexes and triggers, in creation order.
     pub(super) dependents: Vec<(String, String)>,
 }
 
@@ -64,7 +64,7 @@ pub(super) enum Affinity {
 }
 
 impl Affinity {
-    /// Whether a column of this affinity may store the value as another one.
+    /// Whether this affinity may convert the value when it is stored.
     pub(super) fn may_convert(self, value: ValueRef<'_>) -> bool {
         match value {
             ValueRef::Null | ValueRef::Blob(_) => false,
@@ -150,7 +150,7 @@ impl Definition {
         tokens(&self.sql).any(|token| token.is(word))
     }
 
-    /// Whether the word stands after the list of columns.
+    /// Whether the table has an option such as STRICT, after its column list.
     fn has_option(&self, word: &str) -> bool {
         let words: Vec<_> = tokens(&self.sql).collect();
         let mut options = words.iter().rev().take_while(|token| !token.is(")"));
@@ -173,7 +173,7 @@ impl Definition {
         own == earlier
     }
 
-    /// By SQLite's rules for a declared type.
+    /// Returns the affinity of column `at`, by SQLite's rules for declared types.
     pub(super) fn affinity(&self, at: usize) -> Affinity {
         match affinity(&self.columns[at].declared, self.is_strict()) {
             "TEXT" => Affinity::Text,
@@ -192,7 +192,7 @@ impl Definition {
         }
     }
 
-    /// A name of the rowid, if rows have one that is no column.
+    /// Returns an unshadowed name for the rowid, if the table has a rowid and no column is its alias.
     pub(super) fn hidden_rowid(&self) -> Option<&'static str> {
         let is_column = self.columns.iter().any(|column| column.is_in_key)
             && !self.indexes.iter().any(|index| index.is_primary);
@@ -266,7 +266,7 @@ impl Definition {
             })
     }
 
-    /// Whether no word of an expression names a column in only one of the two definitions.
+    /// Whether each word in the table's expressions refers to a column either in both definitions or in neither.
     pub(super) fn has_meanings_of(&self, other: &Self) -> bool {
         !self.names().any(|name| other.would_name(name))
             && !other.names().any(|name| self.would_name(name))

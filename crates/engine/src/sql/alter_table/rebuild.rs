@@ -1,7 +1,7 @@
-//! Gives a table a new definition by making it anew and inserting its rows again.
+//! Changes a table's definition by recreating the table and reinserting its rows.
 //!
 //! The insertion converts the values, computes generated columns and checks the constraints. Rows keep their rowids. No trigger
-//! fires, because the triggers are made last, and no action of a foreign key runs.
+//! fires, because triggers are created last, and no foreign key action runs.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ use crate::sql::RunError;
 use crate::sql::errors::coded;
 use crate::sql::foreign_keys::MISMATCH;
 
-/// The rows wait here. Its columns have no type, so they convert nothing.
+/// The temporary table that holds the rows during a rebuild. Its columns have no type, so they convert nothing.
 const ROWS: &str = "temp.\"tidemark: rows\"";
 /// SQLite's tables that lose rows when a table is dropped, each with the column that names that table.
 const BOOKS: [(&str, &str); 2] = [("sqlite_sequence", "name"), ("sqlite_stat1", "tbl")];
 
-/// The table has the definition `before` now. `enforces_keys`: foreign keys are on.
+/// Rebuilds the table from its current definition `before` to `after`. `enforces_keys` is true if foreign keys are on.
 pub(super) fn rebuild(
     table: Table<'_>,
     before: &Definition,
@@ -47,7 +47,7 @@ pub(super) fn rebuild(
     connection.set_counters(counters);
     enforce(enforces_keys)?;
     copied?;
-    // A key that the statement adds holds for later writes only.
+    // Compare only foreign keys that existed before. A newly added one applies only to later writes.
     let has_grown =
         |(key, now): (&String, &usize)| orphans_before.get(key).is_some_and(|was| now > was);
     if count()?.iter().any(has_grown) {
@@ -129,8 +129,7 @@ fn copy(table: Table<'_>, before: &Definition, after: &Definition) -> Result<(),
         .try_for_each(|row| table.run(&made_in("temp", &text(&row[0]))))
 }
 
-/// Turns a text of the schema into a statement that makes the object in this database, unless it is still there. SQLite stores
-/// neither addition.
+/// Adds `IF NOT EXISTS` and the database name to a CREATE statement from the schema. SQLite stores neither addition.
 fn made_in(database: &str, sql: &str) -> String {
     let kind = tokens(sql).find(|token| token.is_any(&["TABLE", "INDEX", "TRIGGER"]));
     let (head, rest) = sql.split_at(kind.map_or(0, |kind| kind.end()));
@@ -141,7 +140,7 @@ fn made_in(database: &str, sql: &str) -> String {
     )
 }
 
-/// Counts the rows that refer to no row, for each foreign key of the table and of those that refer to it.
+/// Counts the violating rows for each foreign key of the table, and of the tables that reference it.
 pub(super) fn orphans(table: Table<'_>) -> Result<BTreeMap<String, usize>, RunError> {
     let children = format!(
         "SELECT DISTINCT s.name FROM {} s, pragma_foreign_key_list(s.name, ?2) k

@@ -176,7 +176,7 @@ const PERMITTED: [&str; 164] = [
     "zeroblob",
 ];
 
-/// Functions that sqld adds to libSQL, and that D1 lacks. In order.
+/// Functions that sqld adds to libSQL, and that D1 lacks. Sorted, for binary search.
 const OF_SQLD: [&str; 11] = [
     "gen_random_uuid",
     "regexp",
@@ -200,8 +200,8 @@ pub(crate) fn is_of_sqld(name: &str) -> bool {
     OF_SQLD.binary_search(&name).is_ok()
 }
 
-/// The function's name, if it is one of FTS5's that take the name of its table first. As a value the name is the number of a
-/// cursor, and a number of the client's own may be that of one which is at its end (CVE-2026-152923).
+/// Returns `name` if it is an FTS5 function whose first argument is the table. That argument evaluates to a cursor number, and a
+/// number chosen by the client could name an exhausted cursor (CVE-2026-152923).
 pub(super) fn that_takes_table(name: &str) -> Option<&'static str> {
     let functions = ["bm25", "fts5_get_locale", "highlight", "snippet"];
     functions.into_iter().find(|known| *known == name)

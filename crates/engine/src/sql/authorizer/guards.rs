@@ -1,7 +1,7 @@
-//! Guards against faults of SQLite by which a statement could write past its memory or exhaust the stack.
+//! Guards against SQLite bugs by which a statement could overflow a buffer or exhaust the stack.
 //!
-//! Each guard measures the resource at risk, not the number of actions: SQLite compiles one statement many times, and many
-//! statements inside one. `docs/reference/sqlite.md` lists the faults.
+//! Each guard measures the resource at risk, not the number of actions: SQLite compiles one statement many times, and many statements
+//! inside one. `docs/reference/sqlite.md` lists the bugs.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,11 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Action, Refusal, functions};
 use crate::sql::VECTOR_INDEX;
 
-/// Aggregate functions of one query, and its different columns: SQLite numbers both with 15 bits (CVE-2025-6965).
+/// The limit on a query's aggregate calls, and on its distinct columns. SQLite numbers both with 15 bits (CVE-2025-6965).
 pub(super) const TERMS_MAX: usize = 32_000;
-/// Tables in one FROM clause, by SQLite's own bound.
+/// SQLite's limit on the tables in one FROM clause.
 const JOINED_MAX: usize = 200;
-/// Columns that are counted before it is worth finding out which of them are the same.
+/// Column references are deduplicated only beyond this many.
 const COLUMNS_FEW: usize = 1000;
 /// Stack that compiling may take, of the 2 MiB of a thread. Each trigger and each action of a foreign key is compiled
 /// inside of the one that fires it.
@@ -41,14 +41,14 @@ const AGGREGATES: [&str; 12] = [
 #[derive(Debug, Default)]
 pub(crate) struct Guards {
     terms: Terms,
-    /// A function of FTS5 was named, and not yet the table that it takes.
+    /// An FTS5 function that was just authorized, and whose table argument must be the next action.
     lacks_table: Option<&'static str>,
     /// The statement makes an index of a temporary table.
     indexes_temporary: bool,
 }
 
 impl Guards {
-    /// Looks at an action. `stack_bytes`: how much SQLite has taken since the engine called it.
+    /// Checks an action. `stack_bytes` is the stack that SQLite has used since the engine called it.
     pub(crate) fn check(&mut self, action: &Action<'_>, stack_bytes: usize) -> Result<(), Refusal> {
         if stack_bytes > STACK_BYTES_MAX {
             return Err(Refusal::Depth);
@@ -76,22 +76,22 @@ impl Guards {
         self.terms.check()
     }
 
-    /// To be called when a statement is compiled.
+    /// Runs the final check and resets the guards. Call this after a statement has been compiled.
     pub(crate) fn finish(&mut self) -> Result<(), Refusal> {
         let lacking = std::mem::take(self).lacks_table;
         lacking.map_or(Ok(()), |function| Err(Refusal::Table(function)))
     }
 }
 
-/// The names in the query that SQLite is resolving, with its subqueries and views.
+/// Counts the aggregates and columns of the query that SQLite is resolving, including subqueries and views.
 #[derive(Debug, Default)]
 struct Terms {
     aggregates: usize,
     /// Counts every mention of a column.
     columns: usize,
-    /// The different columns of each table behind the first few, by the hashes of their names.
+    /// Each table's distinct columns, by name hash. The first `COLUMNS_FEW` references are not included.
     of_tables: Option<HashMap<u64, HashSet<u64>>>,
-    /// The size of the largest of these sets.
+    /// The most distinct columns of any one table.
     widest: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Every PRAGMA of libSQL, and who answers it.
+//! Every PRAGMA of libSQL, and whether SQLite or the engine handles it.
 //!
 //! Clients share connections, and how files are written is the node's decision. So SQLite never sees a client set anything
 //! but the two numbers in the file's header. It ignores such a statement, and the engine answers in its place
@@ -16,36 +16,36 @@ use super::{Policy, Refusal, Verdict, among};
 /// The table that lists the attached databases.
 pub(super) const DATABASES: &str = "pragma_database_list";
 
-/// The name of the one switch that SQLite cannot turn back.
+/// The only setting whose effect on a connection SQLite cannot undo.
 pub(crate) const CASE_SENSITIVE_LIKE: &str = "case_sensitive_like";
 
 /// The name of our own PRAGMA, which is a setting of the database.
 pub(crate) const DOUBLE_QUOTED_STRINGS: &str = "double_quoted_strings";
 
-/// How a PRAGMA is taken.
+/// How a PRAGMA is handled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pragma {
-    /// It describes the database, whatever its argument. SQLite answers.
+    /// Describes the database, whatever its argument. SQLite runs it.
     Question,
     /// A number in the file's header, which is content like any other. SQLite reads and sets it.
     Header,
-    /// SQLite reads it. Setting it does nothing, as in any database that has content.
+    /// A value that clients can read. Setting it does nothing, as in any non-empty database.
     Fixed,
-    /// SQLite reads it. Setting it is refused, for this reason.
+    /// A value that clients can read. Setting it is refused with this reason.
     Guarded(&'static str),
-    /// It is refused, for this reason.
+    /// Always refused, with this reason.
     Refused(&'static str),
-    /// `check_drops`, our own, which acts only in a file: see `sql/table_drops.rs`. Its row shows that a node knows it.
+    /// Our own `check_drops`, which works only in scripts (`sql/table_drops.rs`). It returns a row to show that it is supported.
     CheckDrops,
-    /// It is part of the state of the client's connection.
+    /// A setting of the client's connection.
     Setting(&'static Setting),
-    /// It does nothing, and this query is its answer.
+    /// Has no effect, and returns the result of this query.
     Constant(&'static CStr),
     /// `data_version`, which SQLite counts for each connection.
     DataVersion,
     /// [`DOUBLE_QUOTED_STRINGS`], which SQLite does not know.
     DoubleQuotes,
-    /// It does nothing, and has no answer. SQLite treats unknown names like this.
+    /// Has no effect and returns no rows, like an unknown PRAGMA in SQLite.
     Nothing,
 }
 
@@ -54,11 +54,11 @@ pub(crate) enum Pragma {
 pub(crate) struct Setting {
     pub(crate) name: &'static str,
     pub(crate) default: i64,
-    /// A switch changes what statements do, so SQLite is told. The others tune the node's work, and have no effect.
+    /// Whether the setting changes what statements do, and so is passed to SQLite. Tuning settings are only stored.
     pub(crate) is_switch: bool,
-    /// Setting it answers with the new value.
+    /// Whether setting the PRAGMA returns the new value.
     pub(crate) echoes: bool,
-    /// Reads a value as SQLite does. `None`: the setting stays as it is.
+    /// Parses a value as SQLite does. `None` leaves the setting unchanged.
     pub(crate) parse: fn(&str) -> Option<i64>,
 }
 
@@ -87,7 +87,7 @@ impl Setting {
         self
     }
 
-    /// The name of the column in which SQLite answers.
+    /// Returns the name of the PRAGMA's result column.
     pub(crate) fn column(&self) -> &'static str {
         match self.name {
             "busy_timeout" => "timeout",
@@ -107,7 +107,7 @@ impl Setting {
     }
 }
 
-/// With the defaults of a new connection of libSQL.
+/// All connection settings, with the defaults of a new libSQL connection.
 pub(crate) static SETTINGS: [Setting; 33] = [
     Setting::tuning("analysis_limit", 0, not_negative)
         .switch()
@@ -132,7 +132,7 @@ pub(crate) static SETTINGS: [Setting; 33] = [
     .echoing(),
     Setting::flag("short_column_names", 1).switch(),
     Setting::flag("trusted_schema", 1).switch(),
-    // The engine enforces it: SQLite's own is on for every reader.
+    // The engine enforces `query_only` itself, because SQLite's flag is always on for readers.
     Setting::flag(QUERY_ONLY, 0),
     Setting::tuning("busy_timeout", 0, |value| Some(small(value).max(0))).echoing(),
     Setting::tuning("cache_size", -2000, |value| Some(small(value))),
@@ -185,19 +185,19 @@ fn not_negative(value: &str) -> Option<i64> {
     value.parse().ok().filter(|number| *number >= 0)
 }
 
-/// SQLite reads 0 for what does not fit into 32 bits.
+/// Parses a 32-bit integer. As in SQLite, a value out of range gives 0.
 fn small(value: &str) -> i64 {
     i32::try_from(integer(value)).map_or(0, i64::from)
 }
 
-/// The place of a word in a list.
+/// Returns the index of `value` in `words`, ignoring case.
 fn word(words: &[&str], value: &str) -> Option<i64> {
     let mut numbered = (0..).zip(words);
     let found = numbered.find(|(_, word)| value.eq_ignore_ascii_case(word));
     found.map(|(number, _)| number)
 }
 
-/// Questions with an argument, which D1 answers too.
+/// PRAGMAs that inspect the database, and that D1 allows with any argument.
 const ASKED_IN_D1: [&str; 11] = [
     "foreign_key_check",
     "foreign_key_list",
@@ -212,7 +212,7 @@ const ASKED_IN_D1: [&str; 11] = [
     "table_xinfo",
 ];
 
-/// What may be read with D1's limits, because tools and modules do. SQLAlchemy asks each connection for `read_uncommitted`.
+/// PRAGMAs that stay readable under D1's limits, for tools and modules. SQLAlchemy reads `read_uncommitted` on connect.
 const READ_IN_D1: [&str; 14] = [
     "application_id",
     "auto_vacuum",
@@ -230,7 +230,7 @@ const READ_IN_D1: [&str; 14] = [
     "user_version",
 ];
 
-/// What D1 lets a request set, to one of these words.
+/// The PRAGMAs that D1 lets a request set, to one of `BOOLEANS`.
 const SET_IN_D1: [&str; 7] = [
     CASE_SENSITIVE_LIKE,
     DEFER_FOREIGN_KEYS,
@@ -242,7 +242,7 @@ const SET_IN_D1: [&str; 7] = [
 ];
 const BOOLEANS: [&str; 8] = ["0", "1", "false", "no", "off", "on", "true", "yes"];
 
-/// How the PRAGMA of this name is taken.
+/// Returns how the named PRAGMA is handled.
 pub(crate) fn find(name: &str) -> Pragma {
     let name = name.to_ascii_lowercase();
     match name.as_str() {
@@ -276,7 +276,7 @@ pub(crate) fn find(name: &str) -> Pragma {
     }
 }
 
-/// Judges a PRAGMA. Unless `is_statement`, a module asks: FTS5, R*Tree, or a table such as `pragma_table_info`.
+/// Authorizes a PRAGMA. Unless `is_statement`, it comes from FTS5, R*Tree, or a table such as `pragma_table_info`.
 pub(super) fn judge(
     name: &str,
     value: Option<&str>,
@@ -301,7 +301,7 @@ pub(super) fn judge(
         }
         (Pragma::Setting(setting), None) if setting.is_switch => Ok(Verdict::Allow),
         (Pragma::CheckDrops, _) => Ok(Verdict::Ignore),
-        // Dumps turn it on for their virtual tables, which `owner/script.rs` makes in another way.
+        // Dumps enable `writable_schema` for their virtual tables, which `owner/script.rs` creates in another way.
         (Pragma::Guarded(_), Some(value))
             if name.eq_ignore_ascii_case("writable_schema") && (is_file || !is_on(value)) =>
         {

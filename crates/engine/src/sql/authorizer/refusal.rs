@@ -8,22 +8,22 @@ use tidemark_protocol::Rules;
 use super::guards::TERMS_MAX;
 use super::{MODULES, Policy, among};
 
-/// D1's words, though there is no such API here.
+/// D1's error message, verbatim. The API that it names does not exist here.
 const D1_TRANSACTION: &str = "To execute a transaction, please use the state.storage.transaction() or \
     state.storage.transactionSync() APIs instead of the SQL BEGIN TRANSACTION or SAVEPOINT statements. \
     The JavaScript API is safer because it will automatically roll back on exceptions, and because it \
     interacts correctly with Durable Objects' automatic atomic write coalescing.";
 
-/// Modules that are compiled in, and of which no table may be made.
+/// Modules that are compiled in, but not allowed in `CREATE VIRTUAL TABLE`.
 const MODULES_REFUSED: [&str; 5] = ["dbstat", "fts3", "fts3tokenize", "fts4", "fts4aux"];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Refusal {
     /// The statement begins or ends a transaction or a savepoint where the client may not.
     Transaction,
-    /// It attaches a database, or detaches one.
+    /// The statement attaches or detaches a database.
     Attach,
-    /// It makes a vector index of a temporary table.
+    /// The statement creates a vector index on a temporary table.
     TemporaryVectors,
     /// The statement calls this function, which is not on the list of permitted ones.
     Function(String),
@@ -31,25 +31,25 @@ pub(crate) enum Refusal {
     Module { table: String, module: String },
     /// The statement reads or sets a PRAGMA that is refused for this reason.
     Pragma { name: String, why: &'static str },
-    /// It contains this, which only a node with D1's limits refuses.
+    /// The statement uses this feature, which is refused only under D1's limits.
     NotInD1(String),
-    /// It calls this function, which D1 does not have.
+    /// The statement calls this function, which D1 does not have.
     FunctionNotInD1(String),
-    /// It has more aggregate terms than SQLite can number.
+    /// The statement has more aggregate terms than SQLite can number.
     Terms,
-    /// Its triggers and foreign keys lead further than SQLite can compile.
+    /// The statement's triggers and foreign key actions nest too deeply to compile.
     Depth,
-    /// It gives this function of FTS5 something else than the table's name.
+    /// The statement calls this FTS5 function with a first argument other than the table's name.
     Table(&'static str),
 }
 
 impl Refusal {
-    /// The whole message in place of SQLite's, if D1 has one of its own and the client is to get D1's.
+    /// Returns D1's replacement for SQLite's message, if D1 has one and the client gets D1's messages.
     pub(crate) fn in_words_of_d1(&self, policy: Policy) -> Option<&'static str> {
         (*self == Self::Transaction && speaks_as_d1(policy)).then_some(D1_TRANSACTION)
     }
 
-    /// Whether the client is told of an error, rather than of a lack of authority.
+    /// Whether the refusal is reported as a plain SQLITE_ERROR, rather than as "not authorized".
     pub(crate) fn is_error(&self, policy: Policy) -> bool {
         let is_unknown =
             matches!(self, Self::Module { module, .. } if !among(&MODULES_REFUSED, module));
@@ -60,7 +60,7 @@ impl Refusal {
         matches!(self, Self::Terms | Self::Depth | Self::Table(_))
     }
 
-    /// The message, without place and code. `sqlites` is SQLite's own, which is D1's too.
+    /// Returns the message, without offset and code. `sqlites` is SQLite's own message, which D1 uses too.
     pub(crate) fn message(&self, policy: Policy, sqlites: &str) -> String {
         match self {
             Self::FunctionNotInD1(_) if speaks_as_d1(policy) => {
@@ -104,7 +104,7 @@ impl Refusal {
             Self::Depth => "triggers and foreign keys lead this statement to too many tables, one behind the other; \
                  shorten the chain to 500"
                 .to_owned(),
-            // SQLite's words for a call without the table.
+            // SQLite's message for a call without the table.
             Self::Table(function) => {
                 format!("unable to use function {function} in the requested context")
             }

@@ -1,4 +1,4 @@
-//! What the engine learns about a statement while it compiles it.
+//! The properties of a statement that the authorizer collects during compilation.
 
 use libsql_ffi as c;
 
@@ -13,44 +13,44 @@ const CHECKS: [&str; 4] = [
     "pragma_quick_check",
 ];
 
-/// What was noticed about a statement besides whether it is allowed.
+/// The properties of a statement that the engine needs in order to run it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StatementFacts {
-    /// It may change the schema, or a number in the file's header.
+    /// The statement may change the schema, or a number in the file's header.
     pub(crate) schema: bool,
     /// The statement makes a view, so the chain of views must be checked.
     pub(crate) view: bool,
-    /// It is an `ALTER TABLE` of this database and table.
+    /// The database and table, if the statement is an `ALTER TABLE`.
     pub(crate) altered_table: Option<(String, String)>,
-    /// The double-quoted words that SQLite took for strings, also in the views and triggers that it uses.
+    /// The double-quoted words that SQLite treated as strings, including those in the statement's views and triggers.
     pub(crate) double_quoted: Vec<String>,
-    /// It sets `PRAGMA double_quoted_strings`.
+    /// The statement sets `PRAGMA double_quoted_strings`.
     pub(crate) sets_double_quotes: bool,
-    /// It makes a temporary object, or inserts into one.
+    /// The statement creates a temporary object, or inserts into one.
     pub(crate) temporary: bool,
-    /// It inserts, updates or deletes rows.
+    /// The statement inserts, updates or deletes rows.
     pub(crate) rows: bool,
-    /// The tables that it changes or indexes, and the indexes that it rebuilds, also through triggers and foreign keys.
+    /// The tables that are changed or indexed, and the indexes that are rebuilt, also through triggers and foreign keys.
     pub(crate) written: Vec<String>,
     /// One of its triggers calls `changes()`.
     pub(crate) trigger_asks_changes: bool,
-    /// It runs `integrity_check` or `quick_check`, as a PRAGMA or as a table.
+    /// The statement runs `integrity_check` or `quick_check`, as a PRAGMA or as a table.
     pub(crate) checks_integrity: bool,
-    /// It is a VACUUM outside of a transaction.
+    /// The statement is a VACUUM outside of a transaction.
     pub(crate) vacuum: bool,
     /// The statement is a client's PRAGMA, which the engine may answer in SQLite's place.
     pub(crate) pragma: bool,
     /// SQLite ignored this PRAGMA, with this value, so that the engine can answer it.
     pub(crate) unanswered: Option<(Pragma, Option<String>)>,
-    /// It sets a savepoint, releases one or goes back to it.
+    /// The statement is a SAVEPOINT, RELEASE or ROLLBACK TO.
     pub(crate) savepoint: bool,
-    /// It is the BEGIN (`true`) or the COMMIT of a file, which does nothing.
+    /// `true` for a script's BEGIN and `false` for its COMMIT. Both are no-ops.
     pub(crate) begins: Option<bool>,
-    /// Its answer may change while the pages that it reads do not.
+    /// The statement's result may change even if the pages that it reads do not.
     pub(crate) volatile: bool,
-    /// What its longest step grows with.
+    /// What the time of the statement's slowest step depends on.
     pub(crate) step: StepCost,
-    /// What it does to the tables of vector indexes.
+    /// What the statement does to the tables of vector indexes.
     pub(crate) vectors: Touched,
 }
 

@@ -9,7 +9,7 @@ use libsql_ffi as c;
 
 use super::Action;
 
-/// What the longest step of a statement grows with.
+/// What the time of a statement's slowest virtual machine step is proportional to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum StepCost {
     /// The length of a value, a few nanoseconds a byte.
@@ -17,13 +17,13 @@ pub(crate) enum StepCost {
     Value,
     /// The pages of the database.
     Pages,
-    /// What an argument says: the length of a new value, or a pattern that is short as a rule.
+    /// An argument's value: the length of the result, or a pattern that is usually short.
     Argument,
     /// The product of the lengths of two values.
     Product,
 }
 
-/// Functions, and tables that do much before their first row. In order.
+/// Slow functions, and virtual tables that are slow to return their first row. Sorted, for binary search.
 const COSTS: [(&str, StepCost); 24] = [
     ("count", StepCost::Pages),
     ("format", StepCost::Argument),
@@ -52,11 +52,11 @@ const COSTS: [(&str, StepCost); 24] = [
 ];
 
 impl StepCost {
-    /// That of an action that a statement contains.
+    /// Returns the step cost of one authorizer action.
     pub(super) fn of(action: &Action<'_>) -> Self {
         let name = match action.code {
             c::SQLITE_FUNCTION => action.second,
-            // Of a table that is a function. One of a client's may have the name of another: no harm is done.
+            // Covers table-valued functions. A client's table with a listed name only causes a harmless overestimate.
             c::SQLITE_READ => action.first,
             // One step may free or count all pages of a table. DROP is announced as a DELETE too.
             c::SQLITE_DELETE | c::SQLITE_ANALYZE => return Self::Pages,

@@ -4,7 +4,7 @@ use libsql_ffi as c;
 
 use super::{Action, among};
 
-/// The functions of date and time are not here: see `ffi::clock`.
+/// Non-deterministic functions. Date and time functions are detected at run time instead: see `ffi::clock`.
 const FUNCTIONS: [&str; 8] = [
     "changes",
     "gen_random_uuid",
@@ -16,12 +16,12 @@ const FUNCTIONS: [&str; 8] = [
     "uuid7",
 ];
 
-/// A search for vectors starts at a random row. The others show the file or the connection.
+/// Volatile virtual tables. A vector search starts at a random row; the others describe the file or the connection.
 const TABLES: [&str; 4] = ["vector_top_k", "dbstat", "sqlite_dbpage", "sqlite_stmt"];
 
 const PRAGMA_TABLE: &str = "pragma_";
 
-/// These depend on the schema alone.
+/// PRAGMAs whose result depends only on the schema.
 const SCHEMA_PRAGMAS: [&str; 7] = [
     "foreign_key_list",
     "index_info",

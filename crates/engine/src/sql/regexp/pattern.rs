@@ -34,9 +34,9 @@ pub struct Patterns(Arc<Mutex<VecDeque<Arc<Pattern>>>>);
 pub(crate) struct Pattern {
     source: String,
     regex: Regex,
-    /// It counts for as long as the cache or a statement has the pattern.
+    /// The pattern's memory, reserved for as long as the cache or a statement holds it.
     _memory: Option<Reservation>,
-    /// Whether it is for texts that end in a newline or for the others. `None`: for both.
+    /// Whether the pattern was compiled for texts that end in a newline. `None` if it works for all texts.
     for_final_newline: Option<bool>,
 }
 
@@ -96,7 +96,7 @@ impl Pattern {
         builder
             .backtrack_limit(BACKTRACKS_MAX)
             .delegate_size_limit(SIZE_MAX)
-            // Otherwise every place where no match begins counts as a backtrack.
+            // Without `seek`, every offset at which no match begins counts as a backtrack.
             .seek(true);
         if tree.has_descendant_or_self(|part| matches!(part, Expr::SubroutineCall(_))) {
             // A group is copied to each place that calls it. No instruction is larger than the whole pattern.
@@ -110,7 +110,7 @@ impl Pattern {
         })
     }
 
-    /// Whether it can search a text that ends like this.
+    /// Whether this compiled form is valid for a text with (or without) a final newline.
     pub(crate) fn suits(&self, ends_in_newline: bool) -> bool {
         self.for_final_newline != Some(!ends_in_newline)
     }
@@ -138,8 +138,8 @@ impl Pattern {
     }
 }
 
-/// Running statements keep their patterns beyond the size of the cache: up to half as much as their own memory. Small patterns may
-/// exceed that by an eighth, so that a statement with many large ones fails no others.
+/// Reserves a pattern's memory. Running statements may exceed the cache's size, up to half of the statement memory pool. Small
+/// patterns get an eighth more, so that one statement with many large patterns does not fail the others.
 fn reserve(budget: &Budget, size: usize) -> Result<Reservation, Failure> {
     let mut all_max = budget.statement_bytes.size() / 2;
     if size <= SMALL_SIZE_MAX {
@@ -174,7 +174,7 @@ fn size(expr: &Expr) -> usize {
     let is_any = matches!(expr, Expr::Any { .. });
     let own = if is_any { CLASS } else { CHARACTER };
     let copies = if let Expr::Repeat { lo, hi, .. } = *expr {
-        // An open end is a loop, and a count is written out.
+        // A bounded repetition is unrolled. An unbounded one is unrolled only up to its minimum, and then loops.
         if hi == usize::MAX { lo } else { hi }.max(1)
     } else {
         1

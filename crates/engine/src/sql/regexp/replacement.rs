@@ -19,7 +19,7 @@ pub(crate) struct Replacement<'r> {
     text: &'r str,
     /// The longest result.
     bytes_max: usize,
-    /// Counts the result among the memory of its statement.
+    /// Charges the result to the statement's memory.
     memory: OwnMemory,
 }
 

@@ -31,7 +31,7 @@ const NAMED_CLASSES: [(&str, &str); 9] = [
 /// A pattern for `fancy-regex`.
 pub(super) struct Rewritten {
     pub(super) text: String,
-    /// It has `$` or `\Z`, so it depends on how the text ends.
+    /// The pattern has `$` or `\Z`, so its rewritten form depends on whether the text ends in a newline.
     pub(super) has_end: bool,
 }
 
@@ -64,7 +64,7 @@ pub(super) fn rewrite(pattern: &str, ends_in_newline: bool) -> Rewritten {
                 if skip(&mut rest, "^") {
                     out.push('^');
                 }
-                // In the first place these are characters.
+                // At the start of a class, `]` and `-` are literal.
                 if skip(&mut rest, "]") {
                     out.push_str(r"\]");
                 } else if skip(&mut rest, "-") {

@@ -8,16 +8,16 @@ use std::ops::Range;
 
 use tidemark_protocol::sql::{TokenKind, first_token};
 
-/// Digits that all of them have.
+/// Digits that every misread number contains, for a quick search.
 pub(super) const MARK: &str = "844674407370955";
-/// All that they begin with.
+/// The leading digits of every misread number.
 const FIRST: &[u8] = b"1844674407370955";
-/// The rest of the nearest good text.
+/// The remaining digits of the nearest number that SQLite reads correctly.
 const REST: &[u8] = b"1610";
-/// The smallest number of 64 bits that becomes 2^64 as a double, which is more than 64 bits have.
+/// The smallest `u64` that rounds to 2^64 as a double, which no longer fits into 64 bits.
 const MISREAD_MIN: u64 = 18_446_744_073_709_550_592;
 
-/// Makes such numbers readable. `text` begins outside of literals.
+/// Rewrites in place the numbers that SQLite would misread. `text` must begin outside a literal.
 pub(super) fn mend(text: &mut [u8]) {
     let mut at = 0;
     while let Some((kind, bytes)) = first_token(&text[at..]) {
@@ -33,7 +33,7 @@ pub(super) fn mend(text: &mut [u8]) {
     }
 }
 
-/// Which of the digits of a number are to be others, counted from its first that is not zero.
+/// Returns the range of digits to replace, if SQLite would misread the number.
 fn misread(number: &[u8]) -> Option<Range<usize>> {
     let end = number.iter().position(|byte| matches!(byte, b'e' | b'E'));
     let (mantissa, exponent) = number.split_at(end.unwrap_or(number.len()));
@@ -50,7 +50,7 @@ fn misread(number: &[u8]) -> Option<Range<usize>> {
     }
     let point = mantissa.iter().position(|byte| *byte == b'.');
     let behind_point = point.map_or(0, |point| mantissa[point..].iter().filter(is_digit).count());
-    // As SQLite does it.
+    // Accumulate the digits exactly as SQLite's parser does.
     let (mut value, mut taken) = (0_u64, 0);
     while taken < digits.len() && value < (u64::MAX - 9) / 10 {
         value = value * 10 + u64::from(digits[taken] - b'0');

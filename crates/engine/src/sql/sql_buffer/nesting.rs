@@ -1,17 +1,16 @@
 //! Bounds the nesting that SQLite does not bound itself.
 //!
-//! SQLite bounds the depth of expressions, but counts neither common table expressions, each of which may read from the one
-//! before, nor `COLLATE` behind `COLLATE`. A text of some ten thousand of them exhausts the stack and ends the process
-//! (CVE-2026-119371, CVE-2026-119376; mended in SQLite 3.54.0).
+//! SQLite bounds the depth of expressions, but counts neither common table expressions, each of which may read from the one before,
+//! nor `COLLATE` after `COLLATE`. A text of some ten thousand of them exhausts the stack and ends the process (CVE-2026-119371,
+//! CVE-2026-119376; fixed in SQLite 3.54.0).
 
 use tidemark_protocol::sql::{TokenKind, first_token};
 
-/// Common table expressions of a statement, and `COLLATE` inside of each other. On 2 MiB of stack SQLite gets through twice
-/// as many.
+/// The limit on a statement's common table expressions plus nested `COLLATE`s. A 2 MiB stack can take twice as many.
 const NESTED_MAX: usize = 2500;
-/// No statement below this has as many.
+/// Shorter text is not checked: it cannot contain `NESTED_MAX` `COLLATE` clauses.
 const BYTES_MIN: usize = NESTED_MAX * "COLLATE x".len();
-/// What a statement with more of them begins with instead: SQLite says that it is no syntax.
+/// Overwrites the start of a statement that nests too deeply. SQLite then quotes it in a syntax error.
 pub(super) const REFUSAL: &[u8] =
     b"\"more than 2500 COLLATE and WITH ... AS lie inside of each other, which SQLite cannot compile; split the statement\"";
 
@@ -44,7 +43,7 @@ pub(super) fn refuse(text: &mut [u8]) {
     }
 }
 
-/// How deeply a statement nests, as far as it was read. What commas separate lies side by side, and so do the parts of a CASE.
+/// The nesting depth of a statement so far. Comma-separated items do not nest, nor do the branches of a CASE.
 #[derive(Default)]
 struct Nesting {
     /// Common table expressions. Any of them may read any other.
@@ -52,20 +51,20 @@ struct Nesting {
     /// The list within the innermost parentheses, and those around it.
     list: List,
     outer: Vec<List>,
-    /// The most `COLLATE` inside of each other so far.
+    /// The deepest `COLLATE` nesting so far.
     collations: usize,
 }
 
-/// The `COLLATE` of a list.
+/// The `COLLATE` depths within one parenthesised list or CASE.
 #[derive(Default)]
 struct List {
-    /// In the item that is being read, outside of its parentheses.
+    /// The `COLLATE`s in the current item, outside its parentheses.
     own: usize,
-    /// In the deepest of its parentheses.
+    /// The greatest depth within the current item's parentheses.
     inner: usize,
-    /// In the deepest item so far.
+    /// The greatest depth of any item so far.
     deepest: usize,
-    /// It is a CASE, whose items WHEN, THEN and ELSE separate.
+    /// The list is a CASE, whose items are separated by WHEN, THEN and ELSE.
     is_case: bool,
 }
 
@@ -94,7 +93,7 @@ impl Nesting {
     }
 
     fn depth(&self) -> usize {
-        // Parentheses are as deep as any other nesting, and take our own memory.
+        // Limit nested parentheses too, because each level takes memory in `outer`.
         (self.expressions + self.collations).max(self.outer.len())
     }
 }

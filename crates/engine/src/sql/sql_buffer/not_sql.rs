@@ -1,6 +1,6 @@
 //! Recognises binary content that was sent as SQL by mistake.
 //!
-//! Like every refusal that precedes SQLite, it is replaced by a quoted name, which SQLite reports as a syntax error.
+//! The content is replaced with our error message in double quotes, which SQLite repeats in its syntax error.
 
 use std::ffi::CStr;
 
@@ -9,12 +9,12 @@ pub(super) const DATABASE: &CStr =
 pub(super) const UTF_16: &CStr =
     c"\"this is UTF-16 read as something else: read the file as UTF-16, or save it as UTF-8\"";
 
-/// What a text with a zero is, if it is known.
+/// Returns an error message for text with a NUL byte, if it looks like a database file or UTF-16.
 pub(super) fn name(text: &str) -> Option<&'static CStr> {
     if text.starts_with("SQLite format 3\0") {
         return Some(DATABASE);
     }
-    // Whatever became of the mark: behind it every second character is a zero.
+    // Skip the byte order mark, however it was decoded. After it, every second character of UTF-16 is NUL.
     let mut characters = text.chars().skip_while(|one| !one.is_ascii()).take(8);
     let pairs = std::iter::from_fn(|| Some((characters.next()?, characters.next()?)));
     let pairs: Vec<(char, char)> = pairs.collect();

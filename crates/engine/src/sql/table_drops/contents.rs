@@ -12,7 +12,7 @@ use crate::ffi::{Code, Connection, Prepared, Step};
 /// Of a table with more rows, a sample of about this size is compared. All rows are counted and summed.
 const SAMPLE_ROWS: u64 = 1 << 17;
 
-/// For each column of an ordinary table: its name, whether SQLite invents its values, and what a key's action sets it to.
+/// For each column of an ordinary table: its name, whether SQLite generates its values, and what a key's action sets it to.
 const COLUMNS: &CStr = c"
     SELECT lower(c.name),
         c.pk > 0 AND count(k.id) = 0 AND (upper(c.type) = 'INTEGER' OR c.dflt_value IS NOT NULL)
@@ -23,7 +23,7 @@ const COLUMNS: &CStr = c"
     WHERE t.type = 'table' AND t.rootpage > 0 AND lower(t.name) = ?1
     GROUP BY c.cid ORDER BY c.cid";
 
-/// A table in which an FTS5 or R*Tree table has one row for each of its own. An FTS5 table may itself show the rows of another.
+/// Finds a shadow table with one row per row of an FTS5 or R*Tree table. FTS5 itself may show an external table's rows.
 const SHADOW: &CStr = c"
     SELECT s.name FROM sqlite_schema t, sqlite_schema s
     WHERE t.type = 'table' AND t.rootpage = 0 AND lower(t.name) = ?1
@@ -45,11 +45,11 @@ pub(super) struct Contents {
 #[derive(Clone, Debug)]
 struct Column {
     name: String,
-    /// It is a key that SQLite fills in. A copy of a row may differ in it, so the row's hash leaves it out.
+    /// The column is a key that SQLite generates. It may differ in a copied row, so the row's hash omits it.
     is_automatic: bool,
     /// The expression that `ON DELETE SET NULL` or `SET DEFAULT` writes here.
     cleared: Option<String>,
-    /// Rows that have another value than that, or than NULL.
+    /// The number of rows whose value is neither NULL nor `cleared`.
     filled: u64,
     /// The sum of the hashes of its values.
     checksum: u64,
@@ -123,7 +123,7 @@ impl Contents {
                     row = xxh3_64_with_seed(&value.to_le_bytes(), row);
                 }
             }
-            // Equal rows have one hash, so only this bounds the sample of a table that has grown or has many of them.
+            // Cap the sample: the stride alone does not bound it if the table has grown or has many equal rows.
             if row % stride == 0 && (sample.len() as u64) < 4 * SAMPLE_ROWS {
                 sample.push(row);
             }
@@ -167,7 +167,7 @@ impl Contents {
         Some((&had.name, had.filled, has.filled))
     }
 
-    /// Whether at least half of the rows that `now` has in addition are copies of these.
+    /// Whether at least half of the additional rows in `now` are duplicates of rows in `self`.
     pub(super) fn is_doubled_in(&self, now: &Self) -> bool {
         let known: usize = self.occurrences(now).map(|(_, has)| has).sum();
         let new = now.sample.len() - known;
@@ -189,7 +189,7 @@ impl Contents {
         now.count == 2 * self.count && (2 * alike > all || (self.is_virtual && self.count > 0))
     }
 
-    /// For each different row of the sample: how often it was there, and how often it is in `now`.
+    /// Returns how often each distinct sampled row occurs in `self`, and in `now`.
     fn occurrences(&self, now: &Self) -> impl Iterator<Item = (usize, usize)> {
         self.sample.chunk_by(u64::eq).map(|equal| {
             let start = now.sample.partition_point(|row| *row < equal[0]);
@@ -198,7 +198,7 @@ impl Contents {
         })
     }
 
-    /// Counts the columns that have their values so many `times` in `now`, and all that had values.
+    /// Returns how many columns have each value repeated `times` times in `now`, and how many were compared.
     fn columns_alike(&self, now: &Self, times: u64) -> (usize, usize) {
         // An automatic key never has a value twice.
         let tells = |column: &Column| column.filled > 0 && !(column.is_automatic && times > 1);
@@ -236,7 +236,7 @@ fn count(connection: &Connection, table: &str) -> Result<u64, Code> {
     Ok(count.integer(0).unsigned_abs())
 }
 
-/// The query runs within the request's deadline.
+/// Prepares a SELECT of `list` from the table. It runs under the request's deadline.
 fn select(connection: &Connection, list: &str, table: &str) -> Result<Prepared, Code> {
     let sql = CString::new(format!("SELECT {list} FROM main.{}", quoted(table)));
     connection.prepare_internal(&sql.map_err(|_| Code(Code::MISUSE))?)

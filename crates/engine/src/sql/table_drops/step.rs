@@ -2,7 +2,7 @@
 
 use tidemark_protocol::sql::{tokens, unquoted};
 
-/// What a statement does, as far as the check of drops cares. Names are in lower case.
+/// A statement's effect, as far as `PRAGMA check_drops` needs it. Names are in lower case.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Step {
     Drop(String),
@@ -25,7 +25,7 @@ pub(super) enum Step {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct CopyRows {
     pub(super) table: String,
-    /// It deletes the rows that are in its way.
+    /// The statement is a REPLACE, which deletes conflicting rows.
     pub(super) replaces: bool,
     /// The name after each `FROM` and `JOIN`.
     pub(super) sources: Vec<String>,

@@ -10,24 +10,24 @@ use std::ffi::CString;
 use super::{EDGE_BYTES, Layout, SHADOW};
 use crate::ffi::{Block, Code, Connection};
 
-/// Where in an edge its distance lies. The rowid follows.
+/// The offset of the distance within an edge. The rowid follows it.
 const DISTANCE_OFFSET: u64 = 4;
-/// Where a block says how many edges it has.
+/// The offset of the edge count within a block.
 const COUNT_OFFSET: u64 = 8;
-/// The distance between equal vectors is 0, but for rounding.
+/// The largest distance at which two vectors may be equal, allowing for rounding.
 const DISTANCE_MAX: f32 = 1e-4;
 
-/// Edges to the twin below which new ones are added.
+/// New edges to the duplicate vector are added until it has this many.
 const LINKS_MIN: u32 = 4;
 
 struct Edge {
-    /// Its place among those of its node.
+    /// The edge's index within its node.
     at: u64,
     distance: f32,
     to: i64,
 }
 
-/// To be called when libSQL is about to delete a row of this table.
+/// Redirects the edges of a graph node to its duplicate, if it has one. Call just before libSQL deletes the node's row.
 pub(crate) fn before_node_is_deleted(
     connection: &Connection,
     table: &str,
@@ -77,10 +77,10 @@ pub(crate) fn before_node_is_deleted(
     Ok(())
 }
 
-/// The node that takes the place of the deleted one.
+/// A graph node with the same vector as the deleted node, which takes over its edges.
 struct Twin {
     rowid: i64,
-    /// As edges have it, which may be compressed.
+    /// The vector in the form that edges store, which may be compressed.
     vector: Vec<u8>,
     edges: Vec<Edge>,
 }
@@ -108,7 +108,7 @@ impl Twin {
             neighbour.write(COUNT_OFFSET, &(count + 1).to_le_bytes()[..2])?;
             count
         } else if let Some(shared) = self.edges.iter().find_map(|edge| to(edge.to)) {
-            // Where this edge leads is then reached through the twin.
+            // Reuse this edge's slot: its target stays reachable through the duplicate.
             shared.at
         } else {
             return Ok(false);

@@ -2,7 +2,7 @@
 //!
 //! All steps run in one read transaction:
 //!
-//! 1. `SchemaReader` reads what there is, and `SchemaReader::finish` makes a [`Plan`] of it.
+//! 1. `SchemaReader` reads the schema, and `SchemaReader::finish` makes a [`Plan`] of it.
 //! 2. [`Dump`] writes text as the rows of [`Dump::statements`] come.
 //!
 //! ```text
@@ -32,12 +32,12 @@ use tidemark_protocol::{Statement, ValueRef};
 
 use super::plan::{self, Plan};
 
-/// Text is handed over in pieces of about this.
+/// The SQL text is sent to the output in pieces of about this size.
 const PIECE_BYTES: usize = 64 << 10;
-/// With room for the row that makes it full. Only a row that does not fit is split.
+/// A piece's capacity, with room for the row that fills it. Only a row that does not fit is split.
 const PIECE_CAPACITY: usize = PIECE_BYTES + PIECE_BYTES / 4;
 
-/// The sink that writes the text. `F` says which double SQLite makes of a literal.
+/// The sink that writes rows as SQL. `F` returns the double that SQLite parses from a literal.
 #[derive(derive_more::Debug)]
 #[debug("Dump {{ unwanted: {unwanted:?}, statement: {statement:?}, .. }}")]
 pub(super) struct Dump<F> {
@@ -47,9 +47,9 @@ pub(super) struct Dump<F> {
     unwanted: bool,
     /// Statements begun.
     statement: usize,
-    /// Whether the one that runs has yielded a row.
+    /// Whether the current statement has returned a row.
     has_rows: bool,
-    /// Whether a part of the present row was handed over.
+    /// Whether part of the current row was already sent to the output.
     is_row_split: bool,
     text: Vec<u8>,
 }
@@ -68,18 +68,18 @@ impl<F> Dump<F> {
         }
     }
 
-    /// What to run. Nothing, if there are no rows to be written.
+    /// Returns the SELECT statements for the rows to export, if there are any.
     pub(super) fn statements(&self) -> Vec<Statement> {
         let of = |table: &plan::Table| without_params(&table.select);
         self.plan.tables.iter().map(of).collect()
     }
 
-    /// Whether nobody wants the text any more.
+    /// Whether the output has been closed by its receiver.
     pub(super) fn is_unwanted(&self) -> bool {
         self.unwanted
     }
 
-    /// Writes what follows the rows, once all statements have run. `false`: nobody wants it.
+    /// Writes the SQL that follows the rows. Returns false if the output was closed.
     pub(super) fn finish(mut self) -> bool {
         self.text.extend_from_slice(self.plan.tail.as_bytes());
         self.flush();
@@ -90,7 +90,7 @@ impl<F> Dump<F> {
         hand_over(&mut self.text, &mut self.output, &mut self.unwanted);
     }
 
-    /// A sink can only stop a read by a bound.
+    /// A dummy limit error, which is a sink's only way to stop a read.
     const STOP: AnswerLimit = AnswerLimit::Rows { max: 0 };
 }
 
@@ -145,6 +145,6 @@ impl<F: FnMut(&str) -> Option<f64>> ResultSink for Dump<F> {
         Ok(())
     }
 
-    /// What was handed over cannot be taken back: a read that failed is not to be tried again.
+    /// Does nothing: output that was sent cannot be taken back, so a failed read must not be retried.
     fn reset(&mut self) {}
 }

@@ -24,11 +24,11 @@ use crate::options::Limits;
 use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
 
-/// How long another program may hold its lock.
+/// How long to wait for another program's lock.
 const LOCKED_MAX: Duration = Duration::from_secs(10);
 /// The deadline is very long, because the user is at the terminal and can interrupt.
 const FOREVER: Duration = Duration::from_secs(30 * 24 * 3600);
-/// For one that is made: most tables and their rows fit.
+/// The page cache size, large enough for most files that are created from SQL.
 const CACHE_KIB: u32 = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -38,11 +38,11 @@ pub enum FileError {
     Io { path: PathBuf, cause: io::Error },
     #[error("{path} is no SQLite database", path = path.display())]
     Foreign { path: PathBuf },
-    /// SQLite cannot read it, or make it.
+    /// SQLite cannot read or create the file.
     #[error("{path}: {reason}", path = path.display())]
     Sqlite {
         path: PathBuf,
-        /// In SQLite's words.
+        /// SQLite's error message.
         reason: String,
     },
 }
@@ -54,7 +54,7 @@ pub struct SqliteFile {
 }
 
 impl SqliteFile {
-    /// Opens one. A statement may take `statement_bytes` of memory, here and in [`Self::create`].
+    /// Opens an existing file read-only. A statement may use `statement_bytes` of memory, here and in [`Self::create`].
     pub fn open(path: &Path, statement_bytes: usize) -> Result<Self, FileError> {
         let io = |cause| FileError::Io {
             path: path.to_owned(),
@@ -75,7 +75,7 @@ impl SqliteFile {
         Ok(file)
     }
 
-    /// Makes one, where there must be none, of this SQL: whole or not at all.
+    /// Creates a file, which must not exist yet, and runs `sql` in it as one transaction.
     pub fn create(path: &Path, sql: &str, statement_bytes: usize) -> Result<Self, FileError> {
         let made = OpenOptions::new().write(true).create_new(true).open(path);
         made.map_err(|cause| FileError::Io {
@@ -89,7 +89,7 @@ impl SqliteFile {
 
     fn connect(path: &Path, statement_bytes: usize) -> Result<Self, FileError> {
         let limits = Limits {
-            // What a file holds was within bounds where it was made.
+            // No length limits: the content was within the limits of the database that it came from.
             length: u32::MAX,
             sql_length: u32::MAX,
             ..Limits::default()
@@ -128,12 +128,12 @@ impl SqliteFile {
         }
     }
 
-    /// Runs what an export of ours says, which makes lines of the schema, as sqlite3 would.
+    /// Runs one of our exports. Like sqlite3, it lets the SQL insert rows into `sqlite_schema`.
     fn fill(&mut self, sql: &str) -> Result<(), EngineError> {
         self.set([c"SELECT tidemark_defensive(0)", c"PRAGMA writable_schema=1"])?;
         let control = Control::until(Instant::now() + FOREVER);
         let options = RunOptions::new(Access::Write, Rules::Script, &control);
-        // Of some tables they may lead to others that are left out.
+        // In an export of only some tables, foreign keys may reference tables that were left out.
         self.sql.trust_references()?;
         self.sql.begin_write()?;
         let ran = self.sql.run(Texts::of_file(sql), options, &mut Discard);
@@ -155,7 +155,7 @@ impl SqliteFile {
         Ok(())
     }
 
-    /// Fails if the file has a virtual table whose module a database here cannot have.
+    /// Fails if the file has a virtual table whose module Tidemark does not support.
     pub fn check_modules(&self) -> Result<(), FileError> {
         let connection = self.sql.connection();
         let found = modules::first_unsupported(connection);
@@ -167,7 +167,7 @@ impl SqliteFile {
         })
     }
 
-    /// Writes all of it as SQL, as [`crate::Database::export`] does.
+    /// Exports the file as SQL, as [`crate::Database::export`] does.
     pub fn export(&mut self, options: &DumpOptions, output: DumpOutput) -> Result<(), ExportError> {
         let control = Control::until(Instant::now() + FOREVER);
         let failed = |error| ReadError::from(describe(error));

@@ -1,4 +1,4 @@
-//! Virtual tables of modules that a database here cannot have, such as `fts4`.
+//! Detects virtual tables of unsupported modules, such as `fts4`.
 
 use tidemark_protocol::sql::{tokens, unquoted};
 
@@ -19,7 +19,7 @@ pub(super) fn first_unsupported(connection: &Connection) -> Result<Option<String
     Ok(None)
 }
 
-/// Explains why the module that a `CREATE VIRTUAL TABLE` names is not supported. `None`: it is.
+/// Explains why the module in a `CREATE VIRTUAL TABLE` is unsupported. Returns `None` if it is supported.
 pub(crate) fn unsupported(creation: &str) -> Option<String> {
     let words = tokens(creation).map(|token| token.text);
     let mut from_using = words.skip_while(|word| !word.eq_ignore_ascii_case("USING"));

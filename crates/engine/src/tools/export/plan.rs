@@ -11,32 +11,32 @@ use super::schema::{Object, Schema, Storage};
 use super::search_indexes::{Search, VectorIndexes};
 use crate::error::PlanError;
 
-/// What D1 keeps for itself in its files, and refuses in an import.
+/// D1's internal tables, which it refuses in an import.
 const TABLES_OF_D1: [&str; 3] = ["_cf_ALARM", "_cf_KV", "_cf_METADATA"];
 
 /// Where SQLite keeps the counters of AUTOINCREMENT.
 const COUNTERS: &str = "sqlite_sequence";
-/// Of each table the highest counter stays: a lower one would give out ids that were used.
+/// Keeps only each table's highest AUTOINCREMENT counter. A lower one would reuse ids.
 const KEEP_HIGHEST: &str = "DELETE FROM sqlite_sequence AS a WHERE EXISTS \
     (SELECT 1 FROM sqlite_sequence AS b WHERE b.name=a.name AND (b.seq,b.rowid)>(a.seq,a.rowid));\n";
 
-/// What to read and what to write around it.
+/// The tables that an export reads, and the SQL that it writes around their rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Plan {
     pub(super) tables: Vec<Table>,
-    /// What follows the last row.
+    /// The SQL after the last table's rows.
     pub(super) tail: String,
 }
 
 /// A table whose rows are read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Table {
-    /// What precedes its rows, tables without rows among it.
+    /// The SQL before this table's rows, such as CREATE statements.
     pub(super) before: String,
     pub(super) select: String,
-    /// What begins the line of each row.
+    /// The prefix of each row's INSERT statement.
     pub(super) insert: String,
-    /// What follows the last row, if there is one.
+    /// The SQL after the last row, written only if the table has rows.
     pub(super) last: &'static str,
 }
 
@@ -44,16 +44,16 @@ pub(super) struct Table {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Insert {
     New,
-    /// A trigger may have made the row by then.
+    /// Uses REPLACE, because a trigger may have inserted the row already during the import.
     OrReplace,
 }
 
-/// What is exported of a schema.
+/// The part of a schema that the options select for export.
 pub(super) struct Part<'s> {
     pub(super) schema: &'s Schema,
     options: &'s DumpOptions,
     vectors: VectorIndexes<'s>,
-    /// An index for search may refer to rows by rowid. One that is there already takes the new ones.
+    /// Whether to export hidden rowids, to which search indexes may refer. An index in the import's target uses new ones.
     keeps_rowids: bool,
 }
 
@@ -75,7 +75,7 @@ impl Plan {
         };
         let mut exported = part.tables();
         let mut text = [FIRST_LINE, SECOND_LINE].concat();
-        // All of them before the first row, unlike D1: a row may refer to a table that was made later.
+        // Create all tables before the first row, unlike D1: a row may reference a table that was created later.
         let mut schema_is_writable = false;
         for object in exported.iter().filter(|_| part.has_schema()) {
             if part.travels_as_it_is(object) {
@@ -103,7 +103,7 @@ impl Plan {
         let mut tables = Vec::new();
         let mut rebuilds = String::new();
         if !part.has_schema() {
-            // Triggers that are there already fill some of them from the others.
+            // Virtual tables go last, because the target's triggers may fill them from the ordinary tables.
             exported.sort_by_key(|object| object.storage == Storage::Virtual);
         }
         for object in exported.iter().filter(|_| part.has_data()) {
@@ -112,8 +112,8 @@ impl Plan {
                 tables.push(table);
             }
         }
-        // Where this text is read there may be other tables that count, and no counters at all: only a row of
-        // them says that its table counts.
+        // Write only the exported tables' AUTOINCREMENT counters. The import's target may have counters for other tables, or no
+        // `sqlite_sequence` at all.
         if part.has_data() && schema.tables().any(|object| object.name == COUNTERS) {
             let names: Vec<_> = exported
                 .iter()
@@ -131,10 +131,10 @@ impl Plan {
             let views = views
                 .map(|object| &*object.name)
                 .filter(|name| part.wants(name));
-            // A trigger has the name of its table as it was typed, in any case.
+            // Compare in lower case, because a trigger stores its table's name as it was typed.
             let names: HashSet<String> = names.chain(views).map(str::to_ascii_lowercase).collect();
             let is_exported = |object: &&Object| names.contains(&object.table.to_ascii_lowercase());
-            // A view may have triggers.
+            // Views come before triggers, because a view may have triggers.
             for kind in ["index", "view", "trigger"] {
                 let objects = schema.objects.iter().filter(|object| object.kind == kind);
                 for object in objects.filter(is_exported).filter(|it| !is_early(it)) {
@@ -145,7 +145,7 @@ impl Plan {
         if schema_is_writable {
             text.push_str("PRAGMA writable_schema=OFF;\n");
         }
-        // What they are filled from may be a view.
+        // Rebuild full-text indexes only now, because their content may come from a view.
         text.push_str(&rebuilds);
         let analyzed = |object: &Object| object.name.starts_with("sqlite_stat");
         let whole = part.has_schema() && options.tables.is_empty();
@@ -179,8 +179,8 @@ impl Part<'_> {
         tables.is_empty() || tables.iter().any(|table| table == name)
     }
 
-    /// What is written, in order. Tables that travel as they are come last, each before those that keep its content: where
-    /// they are read, they may be made last, and an export of that is still the same text.
+    /// Returns the tables to export, in order. Full-text tables that are copied verbatim come last, each before its shadow tables. An
+    /// import may create them last, and exporting again then gives the same text.
     fn tables(&self) -> Vec<&Object> {
         let tables = self.schema.tables().filter(|table| self.has(table));
         let (whole, mut exported): (Vec<_>, Vec<_>) = tables
@@ -198,7 +198,7 @@ impl Part<'_> {
         exported
     }
 
-    /// Whether a table is written, by its own name.
+    /// Whether the export includes this table.
     fn has(&self, table: &Object) -> bool {
         let name = &*table.name;
         if name.starts_with("sqlite_") || TABLES_OF_D1.contains(&name) {
@@ -210,20 +210,20 @@ impl Part<'_> {
             return owner.is_some_and(|owner| self.travels_as_it_is(owner) && self.has(owner));
         }
         if self.vectors.keep(name) {
-            // Without rows, or where they come by themselves, the index is made by its own statement.
+            // Vector index tables are exported only with both schema and data. Otherwise the import builds the index itself.
             let mut tables = self.vectors.tables_in(name);
             return self.has_schema() && self.has_data() && tables.any(|of| self.wants(of));
         }
         self.wants(name)
     }
 
-    /// Whether it is written as a line of the schema, with the tables that keep its content.
+    /// Whether a full-text table is exported verbatim: as a row of `sqlite_schema`, plus its shadow tables.
     fn travels_as_it_is(&self, table: &Object) -> bool {
         let is_whole = self.has_schema() && self.has_data();
         is_whole && Search::of(self.schema, table).is_some_and(Search::is_full_text)
     }
 
-    /// How the rows of a table are read and written, if it has any of its own. `rebuilds`: what does it later.
+    /// Plans the export of a table's rows, if it has its own. SQL that rebuilds the table instead goes to `rebuilds`.
     fn rows(&self, table: &Object, rebuilds: &mut String) -> Option<Table> {
         let columns: Vec<&str> = table.columns.iter().map(String::as_str).collect();
         if table.storage != Storage::Virtual {
@@ -231,7 +231,7 @@ impl Part<'_> {
                 self.keeps_rowids || has_random_rowids(&table.sql) || table.checks_rowid()
             });
             let mut rows = Table::new(&table.name, rowid, &columns, Insert::New);
-            // In the order of the rows themselves, not of an index that happens to have all columns.
+            // Read in the table's order, not in that of a covering index.
             rows.select.push_str(" NOT INDEXED");
             if let Some(only) = self.vectors.only(&table.name, |of| self.wants(of)) {
                 rows.select.push_str(&only);
@@ -287,7 +287,7 @@ impl Table {
     }
 }
 
-/// `IF NOT EXISTS` where D1's exports have it: with a name in quotes. And where several databases have the same table.
+/// Adds `IF NOT EXISTS` for a quoted table name, as D1's exports do, and for libSQL's vector metadata table.
 fn creation(sql: &str) -> String {
     match sql.strip_prefix("CREATE TABLE ") {
         Some(rest) if rest.starts_with(['"', '\'']) || VectorIndexes::is_shared(rest) => {
@@ -297,7 +297,7 @@ fn creation(sql: &str) -> String {
     }
 }
 
-/// What ends a statement of the schema: its text may end in a comment, closed or not.
+/// Returns the semicolon for a schema statement, after closing any comment at the statement's end.
 fn ending(sql: &str) -> String {
     format!(
         "{};",
@@ -305,7 +305,7 @@ fn ending(sql: &str) -> String {
     )
 }
 
-/// Whether a table is libSQL's `RANDOM ROWID`. Its rowids are its keys, and would not come again by themselves.
+/// Whether a table uses libSQL's `RANDOM ROWID`. Its rowids are its keys, so they must be exported.
 fn has_random_rowids(sql: &str) -> bool {
     let options = sql.rsplit_once(')').map_or("", |(_, options)| options);
     tidemark_protocol::sql::tokens(options).any(|token| token.is("random"))

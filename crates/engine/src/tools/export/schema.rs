@@ -14,8 +14,8 @@ const READ_OBJECTS: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema 
 const READ_COLUMNS: &str = "SELECT s.name, x.name, x.hidden \
                             FROM sqlite_schema s, pragma_table_xinfo(s.name) x \
                             WHERE s.type = 'table' ORDER BY s.rowid, x.cid";
-/// The last column: whether rows have a rowid that no column shows. A key that has an index of its own is not the rowid.
-/// Only `CASE` keeps SQLite from asking for the columns of a view, which fails if the view names something that is gone.
+/// Reads each table's kind, and whether it has a rowid without an alias column. A primary key with its own index is no alias. The
+/// `CASE` keeps SQLite from resolving a view's columns, which fails if the view uses a dropped object.
 const READ_KINDS: &str = "SELECT l.name, l.type, CASE WHEN l.type = 'table' AND NOT l.wr THEN \
     NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(l.name) WHERE pk > 0) OR \
     EXISTS (SELECT 1 FROM pragma_index_list(l.name) WHERE origin = 'pk') END \
@@ -41,10 +41,10 @@ pub(super) struct SchemaReader {
     rows: [Vec<Vec<Value>>; 7],
 }
 
-/// The lines of `sqlite_schema` that have a text, in their order.
+/// The rows of `sqlite_schema` that have SQL, in order.
 pub(super) struct Schema {
     pub(super) objects: Vec<Object>,
-    /// The numbers that an application keeps in the header of the file, each with its PRAGMA.
+    /// The PRAGMA name and value of `user_version` and `application_id`.
     pub(super) numbers: [(&'static str, i64); 2],
     pub(super) allows_double_quoted_strings: bool,
 }
@@ -56,23 +56,23 @@ pub(super) struct Object {
     /// The table that it belongs to.
     pub(super) table: String,
     pub(super) sql: String,
-    /// Of a table: columns that an INSERT may name, neither generated ones nor the hidden ones of virtual tables.
+    /// A table's insertable columns, without generated columns and the hidden columns of virtual tables.
     pub(super) columns: Vec<String>,
-    /// Of a table: the name of its rowid, if it has one that no column shows and that can be named.
+    /// An unshadowed name for a table's rowid, if it has one and no column is its alias.
     pub(super) rowid: Option<&'static str>,
     pub(super) storage: Storage,
-    /// Of an index: a foreign key needs it, so that SQLite takes no row of either table without it.
+    /// Whether a foreign key needs this index. Without it, SQLite refuses rows in both tables.
     pub(super) is_parent_key: bool,
 }
 
-/// Who keeps the rows of a table.
+/// How a table's rows are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Storage {
     #[default]
     Ordinary,
-    /// A module.
+    /// A virtual table, whose module stores the rows.
     Virtual,
-    /// The module of another table, whose content is in this one.
+    /// A shadow table, which holds a virtual table's content.
     Shadow,
 }
 
@@ -132,7 +132,7 @@ impl From<SchemaReader> for Schema {
             }
         }
         let object = |row: Vec<Value>| {
-            // An index that a constraint brought about has no text.
+            // Skip the automatic indexes of constraints, which have no SQL.
             let Ok(
                 [
                     Value::Text(kind),
@@ -182,7 +182,7 @@ impl Schema {
         self.objects.iter().filter(|object| object.kind == "table")
     }
 
-    /// Whether a virtual table keeps this part of its content.
+    /// Whether the virtual table has a shadow table with the suffix `part`.
     pub(super) fn has_shadow(&self, table: &str, part: &str) -> bool {
         let name = format!("{table}_{part}");
         self.tables().any(|object| {
@@ -190,7 +190,7 @@ impl Schema {
         })
     }
 
-    /// Whether a trigger's text has this name: it may fill that table.
+    /// Whether any trigger mentions the table `name`, and so may insert into it.
     pub(super) fn is_in_a_trigger(&self, name: &str) -> bool {
         let is_word = |c: char| c.is_alphanumeric() || c == '_';
         let name = name.to_ascii_lowercase();
@@ -215,7 +215,7 @@ impl Object {
         })
     }
 
-    /// Whether this shadow table is one of the virtual table of that name: up to its last underscore it has the same.
+    /// Whether this shadow table belongs to the virtual table `table`, judging by its name up to the last underscore.
     pub(super) fn keeps_content_of(&self, table: &str) -> bool {
         let of = self.name.rsplit_once('_').map_or("", |(of, _)| of);
         of.eq_ignore_ascii_case(table)

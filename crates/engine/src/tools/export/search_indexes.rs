@@ -2,9 +2,9 @@
 //!
 //! | index | with schema and rows | rows alone |
 //! |---|---|---|
-//! | full-text (FTS5) | as it is: a line of the schema and its shadow tables, as `.dump` of SQLite's shell | its text by rowid; or rebuilt from the table that has the text; or, where triggers fill it, by them |
+//! | full-text (FTS5) | verbatim: its schema row and its shadow tables, as `.dump` of SQLite's shell | its text by rowid; or rebuilt from the table that has the text; or, where triggers fill it, by them |
 //! | R*Tree | its rows: they determine it | the same |
-//! | vectors (DiskANN) | its tables as they are, before the index, which then takes what is there | it takes the rows as they come |
+//! | vectors (DiskANN) | its tables verbatim, then the index, which adopts them | the existing index is updated row by row |
 //!
 //! The tables do not determine a full-text index: it has the rows that it was given, and settings. Nor do they determine a
 //! vector index, which has the neighbours that it happened to find.
@@ -13,21 +13,21 @@ use tidemark_protocol::dump::quote_text;
 
 use super::schema::{Object, Schema, Storage};
 
-/// What a virtual table keeps.
+/// The kind of search index that a virtual table is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Search {
-    /// Full-text search with the text itself.
+    /// An FTS5 table that stores its own text.
     OwnText,
-    /// It indexes the text of a table or view.
+    /// An FTS5 table with external content, in another table or view.
     OtherText,
-    /// It indexes text that it was shown once.
+    /// A contentless FTS5 table.
     NoText,
     /// An R*Tree.
     Boxes,
 }
 
 impl Search {
-    /// None of tables that show what others hold. Told by the tables that each module keeps.
+    /// Classifies a virtual table by its shadow tables. Returns `None` for other tables, and for those that store nothing.
     pub(super) fn of(schema: &Schema, table: &Object) -> Option<Self> {
         if table.storage != Storage::Virtual {
             return None;
@@ -46,7 +46,7 @@ impl Search {
         let folded = table.sql.chars().filter(is_ink).collect::<String>();
         let folded = folded.to_ascii_lowercase();
         let is_empty = ["content=''", "content=\"\""].iter().any(|option| {
-            // After a comma or the bracket: an option, not the text of another.
+            // Match only after a comma or a parenthesis, so that text within another option does not count.
             let ends = [format!("({option}"), format!(",{option}")];
             ends.iter().any(|option| folded.contains(option))
         });
@@ -81,12 +81,12 @@ impl<'s> VectorIndexes<'s> {
         }
     }
 
-    /// Whether libSQL keeps the content of indexes in this table.
+    /// Whether `table` is a vector index's shadow table, or the vector metadata table.
     pub(super) fn keep(&self, table: &str) -> bool {
         table == SETTINGS || self.tables_in(table).next().is_some()
     }
 
-    /// The tables whose indexes have something in this one.
+    /// Returns the indexed tables whose vector indexes store data in `table`.
     pub(super) fn tables_in(&self, table: &str) -> impl Iterator<Item = &'s str> {
         let indexes = self.indexes.iter().filter(move |index| {
             let own = table.strip_suffix("_shadow");
@@ -95,7 +95,7 @@ impl<'s> VectorIndexes<'s> {
         indexes.map(|index| &*index.table)
     }
 
-    /// Which rows of this table are exported, if not all: the settings of the indexes of wanted tables.
+    /// For the vector metadata table, returns a WHERE clause that selects the indexes of the `wanted` tables.
     pub(super) fn only(&self, table: &str, wanted: impl Fn(&str) -> bool) -> Option<String> {
         let indexes = self.indexes.iter().filter(|index| wanted(&index.table));
         let names: Vec<_> = indexes.map(|index| quote_text(&index.name)).collect();
@@ -106,7 +106,7 @@ impl<'s> VectorIndexes<'s> {
         self.indexes.is_empty()
     }
 
-    /// Whether what follows `CREATE TABLE` makes the table that all indexes of a database share.
+    /// Whether the SQL after `CREATE TABLE` names the metadata table that all vector indexes share.
     pub(super) fn is_shared(creation: &str) -> bool {
         creation.starts_with(SETTINGS)
     }

@@ -96,7 +96,7 @@ impl Candidates {
         Ok(())
     }
 
-    /// Deleting a parent's row searches its children, which the statement does not name.
+    /// Adds the table's foreign key columns if the statement names their parent. Deleting a parent row searches them.
     fn add_foreign_keys(
         &mut self,
         copy: &SchemaCopy,
@@ -123,7 +123,7 @@ impl Candidates {
         }
     }
 
-    /// Returns `index` with the keys of each other candidate of its table behind its own, and before them.
+    /// Returns variants of `index` with the keys of each other candidate on its table appended, and prepended.
     pub(super) fn extensions<'a>(&'a self, index: &'a Index) -> impl Iterator<Item = Index> {
         let others = self.indexes.iter().filter(|other| {
             other.table == index.table && !other.keys.iter().any(|key| index.keys.contains(key))

@@ -52,7 +52,7 @@ impl SchemaCopy {
         };
         for statement in statements {
             match copy.rows(&statement) {
-                // A virtual table has made its own tables already. If anything else is missing, a plan that needs it fails.
+                // Ignore SQL errors: shadow tables exist already. If another object is missing, a plan that needs it fails.
                 Ok(_) | Err(RunError::Sql(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -92,7 +92,7 @@ impl SchemaCopy {
         Ok(query(self.original.sql.connection(), &sql, |row| row.integer(0))? == [1])
     }
 
-    /// Returns `wanted`, with a number behind it if the schema has that name already.
+    /// Returns `wanted`, with a number appended if the schema has that name already.
     pub(super) fn unused_name(&self, wanted: &str) -> Result<String, RunError> {
         let (mut name, mut number) = (wanted.to_owned(), 1);
         loop {

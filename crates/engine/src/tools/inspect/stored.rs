@@ -15,7 +15,7 @@ use crate::files::{MAIN, POSITIONS, WAL, is_marked, set_aside};
 #[derive(derive_more::Debug)]
 #[debug("Stored {{ positions: {positions:?}, .. }}")]
 pub struct Stored {
-    /// The sound entries of the journal, oldest first. Each was committed.
+    /// The intact entries of the journal, oldest first. Each was committed.
     pub positions: Vec<Position>,
     /// Whether the journal is missing or damaged, so that the pages may be newer than its entries.
     pub is_journal_damaged: bool,
@@ -59,7 +59,7 @@ impl Stored {
         self.is_journal_damaged || self.content.as_ref().is_ok_and(has_more)
     }
 
-    /// Hands over each page as SQLite would see it, page 1 first.
+    /// Calls `take` with each page as SQLite would see it, page 1 first.
     pub fn each_page(
         &self,
         take: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> io::Result<()>,

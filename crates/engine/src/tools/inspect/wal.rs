@@ -9,9 +9,8 @@
 //! | 16 | 8 | salt | | 24 | 4096 | the page |
 //! | 24 | 8 | checksum | | | | |
 //!
-//! Big-endian. The checksum of a frame goes on from that of the frame before, over its first 8 bytes and its page. Frames
-//! count as far as salts and checksums fit, up to the last commit; what follows is of the time before the WAL started
-//! over, or was never finished.
+//! Big-endian. The checksum of a frame continues from that of the frame before, over its first 8 bytes and its page. Frames are valid
+//! while salts and checksums match, up to the last commit. The rest was written before the WAL started over, or was never finished.
 
 use std::collections::HashMap;
 use std::io;
@@ -30,18 +29,18 @@ const VERSION: u32 = 3_007_000;
 #[derive(Debug, Default)]
 pub(super) struct Frames {
     file: Option<DiskFile>,
-    /// Where the newest image of each page is.
+    /// The WAL offset of each page's newest image.
     pub(super) newest: HashMap<PageNo, u64>,
-    /// Pages after the last commit, if there is one.
+    /// The database's page count after the last commit, if there is one.
     pub(super) pages: Option<u32>,
     pub(super) commits: usize,
-    /// Where the last commit ends.
+    /// The WAL offset at which the last commit ends.
     pub(super) end: u64,
-    /// What is wrong behind that.
+    /// The problem with the bytes after the last commit, if any.
     pub(super) tail: Option<Finding>,
 }
 
-/// A checksum on its way.
+/// A running WAL checksum.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Sum {
     values: [u32; 2],
@@ -119,7 +118,7 @@ impl Frames {
         Ok(frames)
     }
 
-    /// Goes through the frames that fit, then looks at what comes behind them.
+    /// Reads frames while their salt and checksum match, and then checks the rest of the file.
     fn follow(
         &mut self,
         path: &DiskPath,
@@ -130,7 +129,7 @@ impl Frames {
         self.end = HEADER_BYTES as u64;
         let mut offset = self.end;
         let mut frame = vec![0; FRAME_BYTES];
-        // Of the transaction that is not committed yet.
+        // The frames since the last commit frame.
         let mut open = Vec::new();
         while self.frame(offset, length, &mut frame)? && &frame[8..16] == salt {
             let next = checked(sum, &frame);
@@ -151,7 +150,7 @@ impl Frames {
         Ok(())
     }
 
-    /// What is at `offset`, where the frames stopped to fit.
+    /// Checks the WAL's tail at `offset`, after the last valid frame, for damage or an unfinished transaction.
     fn look_behind(
         &self,
         path: &DiskPath,
@@ -180,7 +179,7 @@ impl Frames {
             let expected = format!("checksum {}", computed.text());
             return Ok(Some(Finding::damage(path, offset, found, expected)));
         }
-        // Of a former time, most likely. But nothing of the present one comes behind such a frame.
+        // Another salt usually means an earlier WAL generation. It is damage if valid current frames follow.
         let mut later = offset + FRAME_BYTES as u64;
         let mut before = stored;
         while self.frame(later, length, &mut frame)? {
@@ -194,14 +193,14 @@ impl Frames {
             before = before.stored(&frame[16..24]);
             later += FRAME_BYTES as u64;
         }
-        // The last frame alone: its own checksum does not cover the salt.
+        // The checksum does not cover the salt, so a match means that only this last frame's salt is damaged.
         if computed == stored {
             self.frame(offset, length, &mut frame)?;
             let found = format!("frame {number} with salt {}", hex(&frame[8..16]));
             let expected = format!("salt {}", hex(salt));
             return Ok(Some(Finding::damage(path, offset, found, expected)));
         }
-        // Frames before it that no commit follows.
+        // Valid frames after the last commit are an unfinished transaction.
         let finding = Finding::damage(
             path,
             self.end,

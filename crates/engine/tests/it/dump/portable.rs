@@ -1,4 +1,4 @@
-//! What a database of an application has besides tables: views and triggers that cannot run here, and numbers in its header.
+//! Exports of views and triggers that cannot run here, and of the header's `user_version` and `application_id`.
 
 use tidemark_engine::SqliteFile;
 use tidemark_host::TempDir;
@@ -77,7 +77,7 @@ fn a_file_with_an_unsupported_module_is_refused_by_table_and_module() {
         return;
     }
     let directory = TempDir::new().unwrap();
-    // libSQL has the first one compiled in, and has never heard of the second.
+    // libSQL has `fts4` compiled in, but not `vec0`.
     for module in ["fts4", "vec0"] {
         let path = directory.path().join(module);
         let row = format!("'table', 's', 's', 0, 'CREATE VIRTUAL TABLE s USING {module}(body)'");
@@ -113,7 +113,7 @@ fn user_version_and_application_id_travel_with_the_whole_schema() {
         assert_eq!(found, "3\n-2147483648\n");
     }
 
-    // A part is loaded into a database that has numbers of its own.
+    // A partial export omits both numbers, because the importing database has its own.
     let has_numbers = |change: fn(&mut DumpOptions)| {
         let mut options = DumpOptions::default();
         change(&mut options);

@@ -1,4 +1,4 @@
-//! Databases made at random, exported and read back: random questions are answered alike, before and after more writes.
+//! Random databases are exported and imported. Queries must give the same results on both, also after more writes.
 
 use tidemark_host::TempDir;
 
@@ -10,14 +10,14 @@ const WORDS: [&str; 10] = [
     "tide", "marsh", "quay", "gulls", "ebb", "neaps", "moor", "buoys", "O'Hara", "weir",
 ];
 
-/// What makes a database, what is asked of it, and what is written to it later.
+/// The SQL for a random database: setup statements, queries, and later writes.
 pub(crate) struct Recipe {
     random: Random,
-    /// Whether only this engine makes it: Debian's sqlite3 is older, and knows no vectors.
+    /// Whether to use features that Debian's older sqlite3 lacks, such as vectors.
     is_new: bool,
     makes: Vec<String>,
     asks: Vec<String>,
-    /// What is alike only until the next write.
+    /// Queries whose results match only until the next write.
     asks_first: Vec<String>,
     writes: Vec<String>,
 }
@@ -46,7 +46,7 @@ impl Recipe {
         recipe
     }
 
-    /// The first of what makes it, and all that is done with it.
+    /// Returns a random prefix of the setup statements as one script, and a list of all statements.
     pub(crate) fn begun(&mut self) -> (String, Vec<String>) {
         let some = usize::try_from(self.below(self.makes.len() as u64)).unwrap() + 1;
         let begun = self.makes[..some].join(";\n");
@@ -131,7 +131,7 @@ impl Recipe {
             "CREATE TRIGGER through{number} INSTEAD OF DELETE ON v{number} BEGIN \
              DELETE FROM {name} WHERE a = old.a; END"
         ));
-        // Some tables have no such rows.
+        // In some tables these conditions match no rows.
         self.writes.push(format!(
             "UPDATE {name} SET n = n + 1 WHERE n < 6; DELETE FROM v{number} WHERE c > 1; \
              INSERT INTO log(what) VALUES('changed')"
@@ -143,7 +143,7 @@ impl Recipe {
         ));
     }
 
-    /// An index for search in each of its forms, with some of the rows and with settings.
+    /// Adds a full-text index of a random form, with random options, over some of the table's rows.
     fn search(&mut self, number: u64, table: &str) {
         let name = format!("f{number}");
         let forms = [
@@ -161,7 +161,7 @@ impl Recipe {
             ", tokenize='porter', prefix='2 3'",
             ", tokenize = 'trigram'",
         ]);
-        // The two do not go together.
+        // `contentless_delete` and `columnsize` cannot be combined.
         let more = match content.contains("contentless_delete") && more.contains("columnsize") {
             true => "",
             false => more,
@@ -188,7 +188,7 @@ impl Recipe {
         self.make(format!(
             "INSERT INTO {name}(rowid, a) SELECT rowid, a FROM {table} WHERE {some}"
         ));
-        // Of several words only one that knows where they stand finds a phrase.
+        // Skip words with an apostrophe: they are phrases, which only an index with token positions can find.
         for word in WORDS.iter().filter(|word| !word.contains('\'')) {
             self.ask(format!("SELECT rowid FROM {name}('{word}') ORDER BY rowid"));
         }
@@ -245,8 +245,7 @@ impl Recipe {
         }
         let gone = self.below(5);
         self.make(format!("DELETE FROM near WHERE rowid % 5 = {gone}"));
-        // libSQL searches from a random row on, also where a new one belongs: what it finds in a small graph is up to chance,
-        // and the graph itself is not.
+        // libSQL starts each search and insert at a random row, so results in a small graph vary. Compare the stored graph instead.
         self.asks_first.push(
             "SELECT coalesce(group_concat(index_key || hex(data)), '') FROM (SELECT * FROM near_e_shadow ORDER BY index_key)"
                 .into(),

@@ -1,4 +1,4 @@
-//! `PRAGMA check_drops`. At stake: a migration that drops a table commits, and rows of another are gone or doubled.
+//! `PRAGMA check_drops`: a migration that drops a table must not commit if it lost or duplicated rows of another table.
 
 use tidemark_engine::ExecuteError;
 
@@ -17,7 +17,7 @@ const REBUILD: &str =
 const RESTORE: &str = "INSERT INTO post SELECT * FROM kept;";
 const OFF: &str = "PRAGMA foreign_keys=OFF;";
 
-/// Runs a migration on `ROOMS` and `more`. It must fail with these words, or succeed if there are none.
+/// Runs a migration on `ROOMS` and `more`. It must fail with the message `harm`, or succeed if `harm` is empty.
 #[track_caller]
 fn check(more: &str, migration: &[&str], harm: &str) {
     let mut node = Node::new();

@@ -1,7 +1,6 @@
-//! Virtual tables in dumps: a row of the schema, and the tables in which they keep their content as ordinary ones.
+//! Virtual tables in dumps, which have a `sqlite_schema` row for each, and its shadow tables as ordinary tables.
 //!
-//! FTS5 trusts what it reads there, and the library that is built in can be led to write past its memory by it. So what is
-//! damaged must be found before.
+//! FTS5 trusts its shadow tables, and corrupt ones can overflow a buffer in the bundled libSQL. So they are validated first.
 
 use tidemark_engine::ExecuteError;
 use tidemark_protocol::{Rights, Rules, Value};
@@ -85,7 +84,7 @@ fn refused(text: &str) -> String {
     }
 }
 
-/// What ends the rows of the schema in a dump.
+/// The statement that follows a dump's inserts into `sqlite_schema`.
 const END: &str = "PRAGMA writable_schema=OFF";
 
 /// One of every module and kind of index.
@@ -223,13 +222,13 @@ fn a_virtual_table_that_is_not_what_its_module_makes_fails_the_file_whole() {
         assert!(message.contains(wanted), "{to}: {message}");
     }
     assert!(text.contains(tables));
-    // Where the row was.
+    // The error names the statement that inserted the schema row.
     let message = with("fts5(a)", "fts3(a)");
     assert!(
         message.contains("in statement 4 on line 4: INSERT INTO sqlite_schema"),
         "{message}"
     );
-    // A request writes no schema at all.
+    // A request may never write to `sqlite_schema`.
     let mut node = Node::new();
     let row = text
         .lines()
@@ -296,7 +295,7 @@ fn sentence(random: &mut Random, words: u64) -> String {
     all.join(" ")
 }
 
-/// An index with pages so small that every kind of end falls on some.
+/// A random FTS5 index, often with pages so small that every kind of page boundary occurs.
 fn index(random: &mut Random, options: &str, can_delete: bool) -> Node {
     let mut node = Node::new();
     let bytes = [32, 100, 4050][usize::try_from(random.below(3)).unwrap()];
@@ -359,7 +358,7 @@ fn every_index_that_fts5_writes_is_taken_and_one_with_other_bytes_does_no_harm()
                 }
                 let changed = String::from_utf8(bytes).unwrap();
                 match load(&changed) {
-                    // What changed means nothing, or only what is found.
+                    // The corruption was accepted, so it may affect search results at most.
                     Ok(mut copy) => {
                         for sql in [
                             "SELECT rowid FROM t('a*')",

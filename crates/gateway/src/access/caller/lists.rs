@@ -1,4 +1,4 @@
-//! Leaves out of the node's lists what the caller may not see.
+//! Filters the node's lists down to the entries that the caller may see.
 
 use std::borrow::Cow;
 
@@ -34,7 +34,7 @@ impl Caller<'_> {
         })
     }
 
-    /// Returns the answer to an earlier try of a request, if the caller has the right that the first one needed.
+    /// Returns the stored answer to a retried request, if the caller has the right that the first attempt required.
     pub async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
         let first = self.guard.node.first_answer(request).await?;
         Ok(first.filter(|first| {
@@ -49,12 +49,12 @@ impl Caller<'_> {
         }))
     }
 
-    /// A right on its former name does not count. Another owner may have that name now.
+    /// A right on the database's former name does not count, since that name may have a new owner.
     fn may_undelete(&self, deleted: &DeletedDatabase) -> bool {
         self.rights(deleted.uuid).has(Right::Administer)
     }
 
-    /// Finds the database that an undeletion means. Of several with one name, that is the one deleted last.
+    /// Finds the database to undelete. If several had the name, returns the one deleted last.
     pub async fn resolve_deleted(
         &self,
         name_or_id: &str,
@@ -72,14 +72,14 @@ impl Caller<'_> {
                 return Ok(found.uuid);
             }
             if self.guard.node.resolve(name_or_id).is_none() {
-                // Only a token that sees all deleted databases hears that there is none.
+                // Report "not found" only to a token that may see all deleted databases.
                 self.check_everywhere(Right::Administer)?;
             }
         }
         self.resolved(name_or_id, options)
     }
 
-    /// Leaves out the databases on which the request has no right.
+    /// Returns the node's status, without the databases on which the request has no right.
     pub async fn status(&self) -> NodeStatus {
         let mut status = self.guard.node.status().await;
         let databases = &mut status.databases;
@@ -87,7 +87,7 @@ impl Caller<'_> {
         status
     }
 
-    /// Draws the map of the cluster. `url` is this node's.
+    /// Builds the map of the cluster. `url` is this node's URL.
     pub async fn map(&self, url: Option<&str>) -> ClusterMap {
         let (summary, commits) = (self.guard.node.summary().await, self.commits().await);
         ClusterMap::drawn(&summary, commits, self.guard.node.cluster(), url)

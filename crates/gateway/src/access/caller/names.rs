@@ -115,7 +115,7 @@ impl Access for Caller<'_> {
 
     fn missing(&self, name_or_id: &str, options: &RequestOptions) -> Failure {
         match self.guard.node.ready() {
-            // The search for the cell decides whether the database exists.
+            // The router is searching for the database's cell, and that search decides whether the database exists.
             _ if options.is_searching => no_database(name_or_id),
             Err(not_ready) => not_ready,
             // The node became ready after the first lookup.

@@ -27,7 +27,7 @@ impl Caller<'_> {
         performed.map(Performed::into_result)
     }
 
-    /// Performs an operation that may change something, so that a late answer means an unknown outcome.
+    /// Performs an operation that may change something. A timeout is reported as an unknown outcome.
     pub async fn change<T: TryFrom<Performed>>(
         &self,
         operation: Operation,
@@ -153,7 +153,7 @@ impl Caller<'_> {
     }
 }
 
-/// Has the bytes counted that an operation writes to its output, if it has one.
+/// Wraps an operation's output, if it has one, to count the bytes written. Returns the counter.
 fn count_output(operation: &mut Operation) -> Option<Arc<AtomicU64>> {
     let (Operation::Export(.., output)
     | Operation::ExportPast(.., output)

@@ -14,9 +14,9 @@ use crate::access::audit::Object;
 pub(super) struct KnownRights {
     pub(super) database: DatabaseId,
     pub(super) rights: Rights,
-    /// Its rights if the database had no restrictions.
+    /// The rights that the token would have if the database had no restrictions.
     pub(super) granted: Rights,
-    /// Why it has fewer than it was granted.
+    /// Why `rights` is less than `granted`.
     reason: Option<Reason>,
 }
 
@@ -30,7 +30,7 @@ enum Reason {
 impl From<Reason> for Failure {
     fn from(reason: Reason) -> Self {
         match reason {
-            // Programs get a new token after this status.
+            // This status prompts clients to fetch a new token.
             Reason::Rotated => Self::new(
                 FailureKind::Unauthenticated,
                 "The tokens of this database were rotated, so this one no longer opens it",
@@ -74,7 +74,7 @@ impl Caller<'_> {
         known
     }
 
-    /// Gives a refusal for lack of a right its true reason, if that is a restriction of the database which was named last.
+    /// Replaces a "forbidden" error with the suspension or token rotation of the last named database that caused it.
     pub(super) fn explained(&self, failure: Failure) -> Failure {
         let reason = self.cached.lock().and_then(|it| it.reason);
         reason
@@ -82,7 +82,7 @@ impl Caller<'_> {
             .map_or(failure, Failure::from)
     }
 
-    /// Fails if a restriction has taken away the right to read a database. It records nothing.
+    /// Fails if a suspension or token rotation has removed the right to read a database. Writes no audit event.
     pub fn check_restrictions(&self, database: DatabaseId) -> Result<(), Failure> {
         let may_read = self.rights(database).has(Right::Read);
         let reason = self.cached.lock().and_then(|it| it.reason);
@@ -119,7 +119,7 @@ impl Caller<'_> {
             |(uuid, name)| Object::database(Some(name.to_owned()), uuid),
         );
         let minted = std::future::ready(Ok(Performed::Nothing(())));
-        // The result is the one that was passed in.
+        // `audited` only returns the result of `minted`, which cannot fail.
         let _ = self
             .guard
             .audit

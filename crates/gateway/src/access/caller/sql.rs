@@ -1,4 +1,4 @@
-//! Runs a caller's statements. They carry its rights with them, and SQLite's authorizer decides what they need.
+//! Runs a caller's statements. Each request carries the caller's rights, which SQLite's authorizer checks.
 
 use std::future::ready;
 
@@ -22,7 +22,7 @@ use crate::usage;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
     Client,
-    /// The gateway needs the answer for its own work, so they count as no usage.
+    /// The gateway's internal statements, which do not count as usage.
     Gateway,
 }
 
@@ -70,7 +70,7 @@ impl Caller<'_> {
             .into_iter()
             .chain(self.guard.sql_time_max)
             .min();
-        // Only writes are remembered: a token that cannot write would get the answer to another token's write.
+        // Drop the request id of a token that cannot write, or it could get the stored answer to another token's write.
         request.call.request.take_if(|_| !rights.has(Right::Write));
         let done = if_allowed(allowed, move || self.guard.node.execute(request));
         let done = done.inspect_ok(move |executed| {
@@ -110,7 +110,7 @@ impl Caller<'_> {
         {
             step.call = Deadline::after(max).call(rights, None);
         }
-        // The rate limit does not stop a transaction that has begun, since others wait for its end.
+        // The rate limit does not stop an open transaction, since other writers may be waiting for it to end.
         let allowed = allowed.and_then(|()| match step.action {
             Action::Begin { .. } => self.check_rate(database),
             Action::Run { .. } | Action::Commit | Action::RollBack => Ok(()),
@@ -135,17 +135,17 @@ impl Caller<'_> {
             let Some(holder) = holder else { return };
             match result {
                 StepResult::Answer(_) if ends => self.guard.owners.release(transaction),
-                // The holder may have more rights by now. Should another token have the name, it keeps it.
+                // Update the holder, whose rights may have grown. If another token owns the transaction, it stays the owner.
                 StepResult::Answer(_) => drop(self.claim(transaction, holder)),
                 StepResult::Ended(_) => self.guard.owners.release(transaction),
-                // A leader that is out of touch forwards too, and keeps what was open before.
+                // Release only a new claim: an isolated leader also forwards, but keeps its open transactions.
                 StepResult::Forward(_) if is_new => self.guard.owners.release(transaction),
                 StepResult::Forward(_) | StepResult::Refused { .. } | StepResult::OutOfOrder => {}
             }
         })
     }
 
-    /// Undoes a transaction, unless it belongs to another token.
+    /// Rolls back a transaction, unless it belongs to another token.
     pub fn abandon(&self, database: DatabaseId, transaction: RequestId) {
         let (name, holder) = ((database, transaction), self.holder(database));
         if holder.is_none_or(|holder| {
@@ -170,7 +170,7 @@ impl Caller<'_> {
         })
     }
 
-    /// Records the holder of a transaction, unless it belongs to another. Returns whether it was recorded before.
+    /// Records the holder of a transaction, unless another token owns it. Returns whether it was already recorded.
     fn claim(&self, transaction: Transaction, holder: Holder) -> Result<bool, Failure> {
         let undo = |(database, name)| self.guard.node.abandon(database, name);
         self.guard.owners.claim(transaction, holder, undo)
@@ -182,7 +182,7 @@ impl Caller<'_> {
         let owners = &self.guard.owners;
         let is_new = match step.action {
             Action::Begin { .. } => self.claim(transaction, holder).map(|was_known| !was_known),
-            // It may have written before its database was suspended.
+            // Check the restricted rights: the transaction may have written before its database was suspended.
             Action::Commit => owners
                 .check(transaction, holder)
                 .map(|_| false)
@@ -194,7 +194,7 @@ impl Caller<'_> {
         is_new.map_err(|failure| self.refuse(failure, || Some(self.object(step.database))))
     }
 
-    /// A suspension does not make a transaction's owner another.
+    /// Returns `holder` with its rights as granted, so that it still owns its transaction after a suspension.
     fn unrestricted(&self, holder: Holder) -> Holder {
         let rights = self.cached.lock().map_or(holder.rights, |it| it.granted);
         Holder { rights, ..holder }
@@ -202,7 +202,7 @@ impl Caller<'_> {
 
     /// Counts a request for the rate limit and for the usage.
     fn count(&self, database: DatabaseId, answer: &Answer) {
-        // A repeated answer was counted the first time. BEGIN and COMMIT are no statements here.
+        // A replayed answer was counted the first time. BEGIN and COMMIT do not count as statements.
         if !answer.repeated && answer.tally.statements > 0 {
             self.count_rows(database, answer.tally.rows_read);
             self.count_usage(

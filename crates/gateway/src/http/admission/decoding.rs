@@ -18,7 +18,7 @@ use super::{Admission, BodyPermit, HeldBody};
 use crate::http::coding::Coding;
 use crate::http::header;
 
-/// The limits are checked after each step of this size.
+/// The limits are checked each time this many bytes have been decompressed.
 const STEP_BYTES: u64 = 256 << 10;
 const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "zstd", "br", "deflate", "compress"];
 

@@ -1,8 +1,8 @@
 //! Gives the WebSocket library one frame at a time, and makes it wait for memory before a large message.
 //!
 //! A request can only be refused once its id is known, and the library shows nothing of a message before it has all of it. So this
-//! reads the headers of the frames below the library. It stops reading until the budget has room for the message, which then must
-//! come in time.
+//! wrapper parses the frame headers before the library does. It stops reading until the budget has room for the message, which then
+//! must arrive within a timeout.
 //!
 //! Trap: the library allocates a frame's buffer as soon as it has the header. So it gets the header only with the permit. Otherwise
 //! each waiting socket would own a buffer, and the allocator could reuse none of those that the others have filled and freed.
@@ -24,7 +24,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 const SMALL_BYTES_MAX: u64 = 64 << 10;
 /// The library may keep the buffers that it has grown for a frame up to this size.
 const KEPT_BYTES_MAX: u64 = 4096;
-/// A large message must begin within this time, and then come at [`BYTES_PER_MS_MIN`]. Others wait for its memory.
+/// A large message holds memory that others wait for. It must start within this time, then arrive at [`BYTES_PER_MS_MIN`].
 const GRACE: Duration = Duration::from_secs(10);
 const BYTES_PER_MS_MIN: u64 = 32;
 
@@ -37,13 +37,13 @@ pub enum Refused {
     Slow,
 }
 
-/// A client's connection, below its WebSocket.
+/// Wraps the connection under a WebSocket, and makes large incoming messages wait for memory.
 pub struct Metered<T> {
     io: T,
-    /// Without it, no message waits for memory.
+    /// The memory pool for large messages. If `None`, no message waits.
     pool: Option<WaitingPool>,
     message_bytes_max: usize,
-    /// Strangers must not take the memory for which others wait.
+    /// False for unauthenticated clients, which must not take memory that others wait for.
     pub takes_large_messages: bool,
     /// What was read from the connection, and not yet given to the library.
     ahead: Bytes,
@@ -54,26 +54,26 @@ pub struct Metered<T> {
 enum State {
     Small,
     Waiting(BoxFuture<'static, Permit>),
-    /// The message must have made progress by this time.
+    /// A large message is being read. Holds its permit, and the timer by which it must make progress.
     Large(Box<(Permit, Pin<Box<Sleep>>)>),
 }
 
-/// Where the bytes that the library got have ended.
+/// Tracks frame boundaries in the bytes passed to the WebSocket library.
 #[derive(Default, Debug)]
 struct Frames {
-    /// The part of the next header that has come.
+    /// The bytes of the next frame header received so far.
     header: Vec<u8>,
-    /// What is missing of the present frame.
+    /// The remaining payload bytes of the current frame.
     left: u64,
-    /// The announced bytes of the message whose last frame has not begun.
+    /// The length so far of a fragmented message whose final frame has not begun.
     unfinished: Option<u64>,
     /// The library has had a frame above [`KEPT_BYTES_MAX`], in either direction.
     has_grown: bool,
 }
 
 impl Frames {
-    /// Returns how many of `bytes` the library may have: those up to the end of one frame. `lacks_permit` is asked about each
-    /// frame, with its length, that of its message so far, and whether that is all. If it agrees, the header stays incomplete.
+    /// Returns how many of `bytes` to pass to the library: at most to the end of one frame. `lacks_permit` gets each frame's length,
+    /// the message length so far, and whether the frame is final. If it returns true, the header's last byte is withheld.
     fn pass(
         &mut self,
         bytes: &[u8],
@@ -89,7 +89,7 @@ impl Frames {
             let (header, length) = match FrameHeader::parse(&mut Cursor::new(&self.header)) {
                 Ok(Some(parsed)) => parsed,
                 Ok(None) => continue,
-                // The library reports it, and then reads no more.
+                // Pass a malformed header on: the library reports it and stops reading.
                 Err(_) => return passed,
             };
             let is_data = matches!(header.opcode, OpCode::Data(_));
@@ -134,7 +134,7 @@ impl<T> Metered<T> {
         !matches!(self.state, State::Small)
     }
 
-    /// Whether the library has large buffers, and no part of a message.
+    /// Whether the WebSocket library holds large buffers while between messages.
     pub(super) fn has_idle_buffers(&self) -> bool {
         let frames = &self.frames;
         let is_between_messages =
@@ -142,12 +142,12 @@ impl<T> Metered<T> {
         is_between_messages && (frames.has_grown || self.has_large_message())
     }
 
-    /// Call it when the library has freed its buffers. It releases the permit of a large message.
+    /// Records that the library has freed its buffers, and releases the permit of a large message.
     pub(super) fn forget_buffers(&mut self) {
         (self.frames.has_grown, self.state) = (false, State::Small);
     }
 
-    /// Returns how many of `bytes` the library may have. It begins to wait if a message turns out to be large.
+    /// Returns how many of `bytes` to pass to the library. Starts waiting for memory if a message turns out to be large.
     fn pass(&mut self, bytes: &[u8]) -> usize {
         let (state, max) = (&mut self.state, self.message_bytes_max);
         self.frames.pass(bytes, |frame, message, is_all| {
@@ -166,7 +166,7 @@ impl<T> Metered<T> {
 }
 
 impl<T: AsyncRead + Unpin> Metered<T> {
-    /// Reads from the connection. A large message must keep coming.
+    /// Reads from the connection. Fails if a large message arrives too slowly.
     fn poll_connection(
         &mut self,
         context: &mut Context<'_>,
@@ -184,7 +184,7 @@ impl<T: AsyncRead + Unpin> Metered<T> {
         }
         let read = into.filled().len() - before;
         let earned = Duration::from_micros(read as u64 * 1000 / BYTES_PER_MS_MIN);
-        // The node itself may have been too busy to read.
+        // Extend a passed deadline from now, since the node itself may have been too busy to read.
         let now = Instant::now();
         let later = (due.deadline().max(now) + earned).min(now + GRACE);
         due.as_mut().reset(later);

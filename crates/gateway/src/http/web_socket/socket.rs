@@ -1,7 +1,7 @@
 //! A client's WebSocket, whose buffers are small while it is idle.
 //!
 //! The library's buffers keep the size of the largest frame, and cannot be shrunk. But [`Metered`] gives it nothing beyond the
-//! message that it reads. So between two messages, the library's socket can be made anew from the connection.
+//! message that it reads. So between two messages, the library's socket can be recreated from the connection.
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -15,10 +15,10 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use super::{Io, Metered};
 
-/// How long a client may leave a frame unread while others wait for the memory of its socket.
+/// The send timeout while other sockets may be waiting for this socket's memory.
 pub const SEND_WAIT: Duration = Duration::from_secs(10);
 
-/// It is `None` only while it is made anew.
+/// A WebSocket that can shrink its buffers. The stream is `None` only while it is being recreated.
 pub struct Socket<T = Io>(Option<WebSocketStream<Metered<T>>>);
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Socket<T> {
@@ -40,7 +40,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Socket<T> {
             return Some(());
         }
         Box::pin(async {
-            // A pong may wait in the old socket.
+            // Flush first, since the old socket may have a pong queued.
             timeout(SEND_WAIT, self.flush()).await.ok()?.ok()?;
             let config = *self.get_config();
             let mut io = self.0.take()?.into_inner();
@@ -96,7 +96,7 @@ mod tests {
         [&[0x81, 0xff][..], &(bytes as u64).to_be_bytes(), &[0; 4]].concat()
     }
 
-    /// The narrow pipes split the headers at every place.
+    /// The small pipe buffers split the frame headers at every offset.
     #[tokio::test(start_paused = true)]
     async fn any_messages_arrive_whole_though_the_socket_is_made_anew_between_them() {
         let (pool, mut random) = (WaitingPool::new(MAX), fastrand::Rng::with_seed(1));

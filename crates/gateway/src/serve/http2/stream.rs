@@ -1,4 +1,4 @@
-//! Runs one HTTP/2 stream, and resets it if the client stops taking its answer.
+//! Runs one HTTP/2 stream, and resets it if the client stops reading the response.
 //!
 //! Such a client need not block the socket: it just grants no window. hyper then stops polling the body, and has no timeout
 //! for that. So the body notes when it has handed over a piece, and the stream's task watches that time.
@@ -21,17 +21,17 @@ use tokio_util::sync::CancellationToken;
 use crate::http::sockets::SocketPermit;
 use crate::serve::{LAST_MESSAGE_WAIT, Permit, Place};
 
-/// hyper would queue a piece of any size at once, which hides a stall.
+/// The largest chunk passed to hyper, which would queue a chunk of any size at once and so hide a stall.
 const PIECE_BYTES_MAX: usize = 16 << 10;
 
 tokio::task_local! {
     static CURRENT: Arc<Stream>;
 }
 
-/// This lives until the last piece of the answer is written or dropped.
+/// The state of one HTTP/2 stream. It lives until the last chunk of the response is written or dropped.
 pub(super) struct Stream {
     place: Mutex<Place>,
-    /// This is `None` while the node works on the next piece.
+    /// When the last chunk was passed to hyper. `None` while the node produces the next one.
     waits_for_client_since: Mutex<Option<Instant>>,
     _alive: oneshot::Sender<()>,
 }
@@ -46,15 +46,15 @@ impl Stream {
         self.place.lock().connection.is_some()
     }
 
-    /// Gives back the stream's permit, and keeps that of a socket instead.
+    /// Releases the stream's permit, and holds a socket permit instead.
     pub(super) fn stay_open(&self, permit: &SocketPermit) {
         let mut place = self.place.lock();
         (place.connection, place.socket) = (None, Some(permit.clone()));
     }
 }
 
-/// Runs hyper's `work` for a stream, until its answer has left or has stalled for `write_wait`. A stream that stays
-/// open also ends soon after `closing`.
+/// Runs hyper's `work` for a stream, until its response is sent or has stalled for `write_wait`. A long-lived stream also ends soon
+/// after `closing`.
 pub(super) async fn run(
     mut work: BoxFuture<'static, ()>,
     permit: Option<Permit>,
@@ -112,7 +112,7 @@ pub(super) struct StreamBody {
     stream: Arc<Stream>,
 }
 
-/// This is a copy, so that a queued piece does not keep a large answer in memory.
+/// A chunk of a response. It is copied, so that a queued chunk does not keep the whole response in memory.
 struct Piece {
     bytes: Vec<u8>,
     _stream: Arc<Stream>,

@@ -1,13 +1,13 @@
 //! The pages of a past state.
 //!
-//! A *near* state is a snapshot of the present, and the old versions of the pages that differ. Any other state is rebuilt
-//! whole. Either way its hashes give the checksum of its position, and each page that is read is compared with its hash. So
-//! a gap, a wrong index or a write that comes meanwhile cannot yield a wrong page.
+//! A *near* state is a snapshot of the live database, plus the old versions of the pages that differ. Any other state is fully
+//! rebuilt. Either way its page hashes match the checksum in its position, and each page that is read is compared with its hash. So a
+//! gap, a wrong index or a concurrent write cannot yield a wrong page.
 //!
-//! A near state belongs to no particular snapshot: the hashes say which pages of a snapshot it can use. It holds one only
-//! while it has users, and each new user replaces it by a newer one. So the present's WAL is held no longer than by a read.
+//! A near state is not tied to one snapshot: the hashes show which pages of a snapshot it can use. It holds a snapshot only while it
+//! has readers, and each new reader replaces it by a newer one. So it pins the live database's WAL no longer than a read does.
 //!
-//! The files here have no names, and nothing of them matters after a crash.
+//! The temporary files here are unlinked, and need not survive a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,19 +23,19 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 use crate::archive::files::failed;
 use crate::archive::{PAGES, disk_space};
 
-/// A state is near if at most half of its pages were written since, or at most this many.
+/// A state is built from the live database if at most half of its pages, or at most this many, were written since.
 const NEAR_PAGES_MIN: usize = 64;
 /// At most this many old pages are fetched while a snapshot is held.
 const LATE_PAGES_MAX: usize = 16_384;
 
-/// The verified pages of a past state. It may hold a snapshot of the present, so drop it soon.
+/// The verified pages of a past state. It may hold a snapshot of the live database, so drop it soon.
 #[derive(Clone, Debug)]
 pub struct PastPages {
     pub(super) content: Arc<Content>,
     _base: Option<Arc<Mutex<Base>>>,
 }
 
-/// A past state without a snapshot. A near one can be read only while a [`PastPages`] of it exists.
+/// A past state, without holding a snapshot. If it is built on one, it is readable only while a [`PastPages`] of it exists.
 #[derive(Debug)]
 pub(super) struct Content {
     source: Source,
@@ -53,20 +53,20 @@ struct Near {
     position: Position,
     hashes: Vec<u64>,
     old: Mutex<OldPages>,
-    /// `old` has all pages in which this state of the present differs.
+    /// A position of the live database for which `old` has every page that differs.
     covered: Mutex<Position>,
     base: Mutex<Weak<Mutex<Base>>>,
 }
 
-/// A snapshot of the present.
+/// A snapshot of the live database.
 #[derive(Debug)]
 struct Base {
     snapshot: Snapshot,
-    /// This keeps the database awake.
+    /// Keeps the database from being closed as idle.
     _database: Arc<Database>,
 }
 
-/// Pages from the history. They are only added to.
+/// Old page versions from the history, in an append-only temporary file.
 #[derive(Debug, Default)]
 struct OldPages {
     file: Option<DiskFile>,
@@ -78,12 +78,12 @@ pub(super) struct Fetcher<'f> {
     pub(super) history: &'f History,
     /// The path for a temporary file.
     pub(super) scratch: &'f DiskPath,
-    /// Counts the pages.
+    /// Counts the fetched pages.
     pub(super) progress: &'f AtomicU64,
 }
 
 impl PastPages {
-    /// The state of a snapshot of this database.
+    /// Wraps a snapshot of `database` as a past state.
     pub fn of_snapshot(database: Arc<Database>, snapshot: Snapshot) -> Self {
         let near = Near::same_as(snapshot.position(), snapshot.known_hashes());
         Self {
@@ -104,7 +104,7 @@ impl PastPages {
         self.content.hashes()
     }
 
-    /// Reads a page, and fails unless it has its hash.
+    /// Reads a page. Fails unless it matches its hash.
     pub fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
         self.content.page(page, into)
     }
@@ -123,7 +123,7 @@ impl PastPages {
         self._base = None;
     }
 
-    /// How many of its pages came from the history.
+    /// How many of the state's pages came from the history.
     pub fn fetched_count(&self) -> usize {
         match &self.content.source {
             Source::Rebuilt(state) => state.hashes().len(),
@@ -147,7 +147,7 @@ impl Content {
         Arc::new(Self { source, has_failed })
     }
 
-    /// Goes back from the state `now`, which has these hashes. Returns `None` if `position` is not near.
+    /// Derives the state at `position` from the live state `now` and its page hashes. Returns `None` if too many pages differ.
     pub(super) fn near(
         fetcher: &Fetcher<'_>,
         position: Position,
@@ -174,13 +174,13 @@ impl Content {
             near.hashes[page.0 as usize - 1] = hash;
             true
         })?;
-        // The checksum differs if the history lacks a transaction since then.
+        // The checksum differs if the history lacks a transaction after `position`.
         let checksum = near.hashes.iter().fold(0, |sum, hash| sum ^ hash);
         Ok((checksum == position.checksum.0).then(|| Self::new(Source::Near(near))))
     }
 
-    /// Makes the state readable. A near one takes a snapshot, and fetches the pages that were written since the last one.
-    /// Returns `None` if there is no snapshot, or if these pages cannot be had.
+    /// Makes the state readable. If it is built on the live database, takes a new snapshot and fetches the pages overwritten since
+    /// the last one. Returns `None` if either step fails.
     pub(super) fn attach(
         self: Arc<Self>,
         present: &Weak<Database>,
@@ -263,7 +263,7 @@ impl Near {
         }
     }
 
-    /// Makes sure that each page is in the snapshot or among the old ones.
+    /// Fetches old pages until every page of the past state is in `snapshot` or in `old`.
     fn cover(&self, snapshot: &Snapshot, fetcher: Option<&Fetcher<'_>>) -> Option<()> {
         if *self.covered.lock() == snapshot.position() {
             return Some(());
@@ -287,7 +287,7 @@ impl Near {
         Some(())
     }
 
-    /// Gives all users this snapshot, which must be covered.
+    /// Switches all readers of this state to `snapshot`. Call `cover` for it first.
     fn hold(&self, database: Arc<Database>, snapshot: Snapshot) -> Arc<Mutex<Base>> {
         let new = Base {
             snapshot,
@@ -306,7 +306,7 @@ impl Near {
     fn read(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
         let base = self.base.lock().upgrade();
         let base = base.ok_or_else(|| io::Error::other("the past state is not in use"))?;
-        // This lock comes first: the snapshot must not be replaced after the page was not found among the old ones.
+        // Lock `base` before `old`, so that the snapshot is not replaced between a miss in `old` and the read.
         let mut base = base.lock();
         let old = self.old.lock();
         match old.file.as_ref().zip(old.offsets.get(&page)) {
@@ -317,7 +317,7 @@ impl Near {
 }
 
 impl Fetcher<'_> {
-    /// Adds the wanted pages of a state to `old`, if `accept` takes their hashes. Returns how many it took.
+    /// Adds to `old` the requested pages of the state `at` whose hashes pass `accept`. Returns how many passed.
     fn fetch(
         &self,
         at: Position,
@@ -348,7 +348,7 @@ impl OldPages {
         content: &[u8; PAGE_SIZE],
         scratch: &DiskPath,
     ) -> io::Result<()> {
-        // Two users may have fetched it at once.
+        // Two readers may have fetched the page concurrently.
         if self.offsets.contains_key(&page) {
             return Ok(());
         }

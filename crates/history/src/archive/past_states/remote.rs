@@ -1,7 +1,7 @@
-//! Downloads a past state that another cell's history has.
+//! Downloads a past state from another cell's history.
 //!
-//! Only the pages that differ from the present travel. The hashes must give the checksum of the position, and each page must
-//! have its hash. So neither the other cell nor the network can yield another state.
+//! Only the pages that differ from the live database are sent. The page hashes must match the checksum in the position, and each page
+//! must match its hash. So neither the other cell nor the network can cause a wrong state.
 
 use std::sync::{Arc, Weak};
 
@@ -18,13 +18,13 @@ use super::{PastPages, PastState, Wanted};
 use crate::archive::files::failed;
 use crate::archive::{Archive, HistoryError, disk_space};
 
-/// The most pages that a [`RemoteState`] is asked for at once: 4 MiB.
+/// The page limit of one request to a [`RemoteState`]: 4 MiB.
 pub const REMOTE_PAGES_MAX: usize = 1024;
 
 /// A past state in the history of another cell. Each call has a deadline of its own.
 #[async_trait]
 pub trait RemoteState: Send + Sync + 'static {
-    /// Returns the local id under which that cell keeps the state, and its position.
+    /// Returns the local id under which the other cell keeps the state, and its position.
     fn key(&self) -> (LocalId, Position);
 
     /// Returns the hash of each page, page 1 first.
@@ -103,7 +103,7 @@ impl Archive {
     }
 }
 
-/// The file of a state that is being downloaded. It has no name.
+/// A state that is being downloaded into an unlinked temporary file.
 struct Draft {
     path: DiskPath,
     file: DiskFile,
@@ -121,7 +121,7 @@ impl Draft {
         Ok(Self { path, file, hashes })
     }
 
-    /// Copies the pages that are the same in the present. Returns the others.
+    /// Copies the pages that are unchanged in the live database. Returns the numbers of the other pages.
     fn take_from(&self, present: &Weak<Database>) -> Result<Vec<PageNo>, HistoryError> {
         let mut present = snapshot_of(present);
         let known = present.as_ref().map(|(_, now)| now.known_hashes());

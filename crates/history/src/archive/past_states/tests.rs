@@ -89,7 +89,7 @@ async fn past_states_equal_the_whole_rebuild_whatever_happened_since() {
                 0..3 => {
                     states.extend(voter.restore(&open, &pages).await);
                     let hashes = open.database().snapshot().unwrap().hashes().unwrap();
-                    // Page 1 has the schema's version.
+                    // Skip page 1, whose schema version differs after a restore.
                     assert_eq!(hashes[1..], pages.hashes()[1..]);
                 }
                 3 => {
@@ -131,7 +131,7 @@ async fn restore_and_undo_fetch_only_the_pages_that_differ() {
     }
 }
 
-/// At stake: a client that keeps reading the past lets the WAL grow, or keeps a deleted database's files open.
+/// A client that keeps reading a past state must not make the WAL grow, or keep a deleted database's files open.
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_state_follows_the_present_and_holds_it_only_while_it_is_read() {
     let home = TempDir::new().unwrap();

@@ -1,10 +1,10 @@
-//! A backup and a history know how far they should go.
+//! A backup and a history record each database's end position, so that a missing tail is detected.
 
 use super::*;
 use crate::backup::object_names::{is_batch, is_ends};
 use crate::test_voter::open_archive;
 
-/// At stake: a backup that has lost its last batch or a database's folder passes for complete.
+/// A backup that has lost its last batch or a database's folder must not be taken for complete.
 #[tokio::test(flavor = "multi_thread")]
 async fn encrypted_stores_name_the_database_whose_last_batch_or_folder_is_gone() {
     let home = TempDir::new().unwrap();
@@ -54,7 +54,7 @@ async fn encrypted_stores_name_the_database_whose_last_batch_or_folder_is_gone()
     }
 }
 
-/// At stake: the list lacks the idle databases of an earlier release, forgets a folder that was lost, or keeps an expired one.
+/// The list of end positions must include an earlier release's idle databases, keep a lost folder, and drop an expired one.
 #[tokio::test(flavor = "multi_thread")]
 async fn list_of_ends_is_made_anew_and_forgets_only_what_has_expired() {
     let home = TempDir::new().unwrap();
@@ -88,7 +88,7 @@ async fn list_of_ends_is_made_anew_and_forgets_only_what_has_expired() {
     assert_eq!(listed(), expected);
 }
 
-/// At stake: a backup claims to be complete up to a time at which its history did not record.
+/// A backup must not claim to be complete up to a time at which the history was not recording.
 #[tokio::test(flavor = "multi_thread")]
 async fn time_of_the_ends_stands_still_while_writes_are_not_recorded() {
     let home = TempDir::new().unwrap();

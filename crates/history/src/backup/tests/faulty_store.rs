@@ -26,19 +26,19 @@ pub(super) enum Fault {
     None,
     /// Every other request fails, is late, or succeeds without an answer.
     Shaky(Mutex<fastrand::Rng>),
-    /// It takes no notice of conditions.
+    /// Ignores the conditions of writes.
     Overwrites,
-    /// It takes so many objects. Then it takes one more, never answers, and has its client killed.
+    /// Accepts this many objects. Then it stores one more, never responds, and cancels the token to kill the client.
     Kills(AtomicUsize, CancellationToken),
-    /// All that it lists is from 1970. It removes so many objects, and then has its client killed.
+    /// Dates all listed objects to 1970. Removes this many objects, and then cancels the token to kill the client.
     KillsAtRemoval(Arc<AtomicUsize>, CancellationToken),
-    /// All that it lists is from 1970. It refuses to remove batches.
+    /// Dates all listed objects to 1970, and refuses to remove batches.
     LocksBatches,
-    /// It has no conditional writes.
+    /// Does not support conditional writes.
     LacksConditions,
-    /// It takes no object while this is true.
+    /// Rejects all uploads while the flag is set.
     Full(Arc<AtomicBool>),
-    /// Its objects come one after the other, each in this time.
+    /// Serves one object at a time, each with this delay.
     Slow(tokio::sync::Mutex<Duration>),
 }
 
@@ -63,7 +63,7 @@ fn failure() -> Error {
 }
 
 impl Faulty {
-    /// Whether a request is done, and then whether its answer is lost.
+    /// Picks a request's random fault. An error fails the request. `true` means that it runs but its response is lost.
     async fn draw_fault(&self) -> Result<bool> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let Fault::Shaky(random) = &self.fault else {

@@ -1,4 +1,4 @@
-//! Branches stay whole, here and in the backup, while their ancestors are deleted and their histories expire.
+//! Branches stay restorable, locally and in the backup, while their ancestors are deleted and their histories expire.
 
 use tidemark_archive::{Link, Merge, MissingTail, State};
 use tidemark_protocol::catalogue::Origin;
@@ -32,7 +32,7 @@ async fn chain_of_branches_outlives_the_pruning_of_its_live_parent() {
     voter.write(&parent, INSERT).await;
     voter.rotate(&parent).await;
     let early_ms = archive.now_ms();
-    // Each look advances this clock, those of a sweep too.
+    // The test clock advances each time it is read, also by a sweep.
     while archive.now_ms() < early_ms + 1000 {}
     let origin = Origin {
         database: parent.id(),
@@ -54,7 +54,7 @@ async fn chain_of_branches_outlives_the_pruning_of_its_live_parent() {
     let mut uploader = uploader.await.unwrap();
     let mut check = async |chain: &[Origin]| {
         uploader.pass().await.unwrap();
-        // The parent's objects are older than the links, and go first.
+        // The parent's objects are older than the links, and are removed first.
         for (name, _) in backup.list().await.unwrap() {
             if let Some((file, _)) = crate::backup::object_names::part_of(&name)
                 && file.starts_with(&parent.id().to_string())
@@ -89,7 +89,7 @@ async fn chain_of_branches_outlives_the_pruning_of_its_live_parent() {
 
     archive.sweep_older(&*voter, Duration::ZERO).await;
     assert!(!is_kept(origin.position).await && !is_linked(chain[0]));
-    // The chain has room again, though the backup still has its first link.
+    // The chain is below its length limit again, though the backup still has its first link.
     chain.push(branch(&voter, chain[chain.len() - 1]).await);
     assert!(chain[1..].iter().copied().all(is_linked));
     check(&chain).await;
@@ -120,8 +120,8 @@ fn assert_rebuilds(root: &DiskPath, first: Origin, recovers: bool, story: &str) 
     assert!(state.is_ok(), "{:?}: {story}", state.err());
 }
 
-/// An undeleted database is a branch of a deleted one. At stake: some order of deletions and sweeps leaves a link that leads
-/// nowhere, or a history that never expires.
+/// An undeleted database is a branch of a deleted one. No order of deletions and sweeps may leave a dangling link, or a history that
+/// never expires.
 #[tokio::test(flavor = "multi_thread")]
 async fn branches_outlive_any_order_of_deletion_undeletion_and_expiry() {
     let (mut detached, mut undeleted) = (0, 0);

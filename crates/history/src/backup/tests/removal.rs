@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// At stake: the backup loses what is still needed, has a part of a history that passes for the whole, or keeps the rest for ever.
+/// A kill during removal must not lose needed objects, leave a partial history that looks complete, or leak objects.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_whole_after_a_kill_at_any_removal() {
     let home = TempDir::new().unwrap();
@@ -35,7 +35,7 @@ async fn backup_is_whole_after_a_kill_at_any_removal() {
 
     for removals in 0.. {
         let memory = Arc::new(full.fork());
-        // An object goes at the second pass that finds its file gone.
+        // An object is removed by the second pass that finds its local file missing.
         let is_killed = async |removals: usize| {
             let kill = CancellationToken::new();
             let fault = Fault::KillsAtRemoval(Arc::new(removals.into()), kill.clone());
@@ -68,7 +68,7 @@ async fn backup_is_whole_after_a_kill_at_any_removal() {
     }
 }
 
-/// At stake: a lock against ransomware ends the backup.
+/// An object lock, as used against ransomware, must not stop the backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_continues_and_removes_what_it_can_while_the_store_locks_objects() {
     let home = TempDir::new().unwrap();

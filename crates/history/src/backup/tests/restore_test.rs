@@ -24,7 +24,7 @@ fn first(folder: &DiskPath) -> DiskPath {
     folder.list().unwrap().remove(0)
 }
 
-/// At stake: a backup that turns out to be worthless when it is all that is left, and the old objects that would have helped.
+/// A corrupt backup must be detected before it is needed, and old objects must be kept until it is repaired.
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_backup_is_found_and_keeps_everything_until_it_is_repaired() {
     let home = TempDir::new().unwrap();
@@ -45,7 +45,7 @@ async fn damaged_backup_is_found_and_keeps_everything_until_it_is_repaired() {
         .await
         .unwrap();
     let mut tester = RestoreTester::new(Arc::clone(archive), store, Allowance::new(0, 1 << 30));
-    // The first pass would remove it.
+    // Record a failed restore test, or the first pass would remove the old object.
     let database = orders.id().to_string();
     let doubt = [(database.clone(), "as if".to_owned())];
     archive.note_failed_backups(doubt.into()).await.unwrap();
@@ -75,7 +75,7 @@ async fn damaged_backup_is_found_and_keeps_everything_until_it_is_repaired() {
     assert!(!old.exists());
 }
 
-/// At stake: the bill for downloads. A bucket that removes nothing has all batches that there ever were.
+/// Downloads cost money, and a bucket that never removes objects still has every batch ever written.
 #[tokio::test(flavor = "multi_thread")]
 async fn tests_of_the_backup_download_what_is_allowed_and_no_old_batch() {
     let home = TempDir::new().unwrap();
@@ -101,7 +101,7 @@ async fn tests_of_the_backup_download_what_is_allowed_and_no_old_batch() {
     assert!(!tester.round().await.unwrap());
     assert_eq!(requests.load(Ordering::Relaxed), 0);
 
-    // That is enough for the large database once. The second round has the catalogue alone.
+    // The allowance covers the large database once. The second round tests only the catalogue.
     let mut tester = RestoreTester::new(Arc::clone(archive), store, Allowance::new(0, 5_000_000));
     test_round(&mut tester, &mut uploader).await;
     let first = requests.swap(0, Ordering::Relaxed);

@@ -17,7 +17,7 @@ async fn store_without_conditions_has_nothing_replaced() {
     assert_eq!(store.get("x").await.unwrap(), "one");
 }
 
-/// At stake: one request that the store never answers ends the backup.
+/// One request that the store never answers must not stop the backup.
 #[tokio::test(start_paused = true)]
 async fn store_that_stalls_is_given_up_on_and_asked_again() {
     let memory = Arc::new(InMemory::new());
@@ -64,7 +64,7 @@ fn invalid_url_is_refused_and_named() {
     assert!(!BackupStore::is_url(Folder::new("/mnt/archive")));
 }
 
-/// At stake: when all nodes are lost, a restore of hours ends at the first object that is late, and keeps nothing.
+/// A restore can take hours, and must not fail because one object is slow to arrive.
 #[tokio::test(start_paused = true)]
 async fn objects_come_from_a_shaky_store_and_over_a_slow_link() {
     let memory = Arc::new(InMemory::new());

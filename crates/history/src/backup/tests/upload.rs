@@ -2,8 +2,7 @@
 
 use super::*;
 
-/// At stake: a backup lacks something or has it twice, and that shows only when all else is lost. The second uploader has a
-/// key, and continues what the first one left.
+/// The backup must neither lack nor duplicate anything. The second uploader has a key, and continues what the first one left.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_the_history_however_the_store_behaves() {
     let home = TempDir::new().unwrap();
@@ -14,7 +13,7 @@ async fn backup_is_the_history_however_the_store_behaves() {
     let archive = &voter.archive;
     let memory = Arc::new(InMemory::new());
     for (seed, key) in [(0, None), (1, Some("a"))] {
-        // Each time it begins anew, as after a restart.
+        // Each iteration has a new uploader, as after a restart.
         let shaky = Fault::Shaky(Mutex::new(fastrand::Rng::with_seed(seed)));
         let store = BackupStore {
             keys: key.map(key_of),
@@ -55,7 +54,7 @@ async fn backup_is_the_history_however_the_store_behaves() {
     }
 }
 
-/// At stake: a backup that the next start takes for complete, because of where the last one died.
+/// Wherever the node is killed, the next start must not take an incomplete backup for complete.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_completed_after_a_kill_at_any_upload() {
     for uploads in 0.. {
@@ -91,7 +90,7 @@ async fn backup_is_completed_after_a_kill_at_any_upload() {
     }
 }
 
-/// At stake: writes wait for the store, or the backup lacks what was written while it was full.
+/// Writes must not wait for a full store, and must be backed up once it has space again.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_continue_while_the_store_is_full_and_are_uploaded_afterwards() {
     let home = TempDir::new().unwrap();
@@ -122,8 +121,7 @@ async fn writes_continue_while_the_store_is_full_and_are_uploaded_afterwards() {
     assert_backup_matches(&sound(&memory, None), &voter, &home.path().join("archive")).await;
 }
 
-/// At stake: all nodes are lost while a new voter uploads its first backup, and the restore takes the databases that it
-/// lacks for empty.
+/// If all nodes are lost during a new voter's first upload, a restore must not treat the missing databases as empty.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
     let home = TempDir::new().unwrap();
@@ -164,7 +162,7 @@ async fn backup_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
     assert_backup_matches(&sound.within(&new), &voter, &here).await;
 }
 
-/// At stake: the bill of an operator who has ten thousand databases and writes to ten.
+/// Store requests cost money, and an operator may have ten thousand databases but write to only ten.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_to_the_store_are_as_many_however_many_databases_are_idle() {
     let mut of_a_day = Vec::new();
@@ -195,7 +193,7 @@ async fn requests_to_the_store_are_as_many_however_many_databases_are_idle() {
     assert!(of_a_day[0] >= 11, "{of_a_day:?}");
 }
 
-/// At stake: data leaves the jurisdiction in which the law keeps it.
+/// A backup must not move data out of its legal jurisdiction.
 #[tokio::test(flavor = "multi_thread")]
 async fn database_of_a_jurisdiction_is_uploaded_to_its_store_alone() {
     let home = TempDir::new().unwrap();
@@ -246,7 +244,7 @@ async fn database_of_a_jurisdiction_is_uploaded_to_its_store_alone() {
     assert_eq!(download.unwrap().elsewhere(), ["us"]);
 }
 
-/// At stake: the metric calls a backup current that lacks a database.
+/// The metric must not report a backup as current while it lacks a database.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_not_current_while_a_database_is_left_out() {
     let home = TempDir::new().unwrap();
@@ -259,7 +257,7 @@ async fn backup_is_not_current_while_a_database_is_left_out() {
         ..sound(&Arc::default(), None)
     };
     let archive = &voter.archive;
-    // The last run came this far.
+    // Simulate the progress marker of a previous run.
     let noted = archive.folder().join("copy-until");
     noted.write(b"1\n").unwrap();
     let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);

@@ -1,4 +1,4 @@
-//! What caches may do with an answer.
+//! The `Cache-Control` policy of a response.
 
 use axum::http::HeaderValue;
 use tidemark_gateway::access::QueryClaim;
@@ -9,7 +9,7 @@ const SECONDS_MAX: u64 = 365 * 24 * 3600;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CacheControl {
     NoStore,
-    /// Only the client's own cache may keep it, and must ask before each use.
+    /// Only the client's own cache may store the response, and must revalidate it before each use.
     Private,
     Public(Lifetime),
 }
@@ -25,7 +25,7 @@ impl CacheControl {
                 is_immutable,
             }) => match (is_immutable, stale) {
                 (true, _) => format!("public, max-age={fresh}, immutable"),
-                // Without this, some caches choose a time of their own for stale answers.
+                // Without `must-revalidate`, some caches serve stale responses for a time of their own choosing.
                 (false, 0) => format!("public, max-age={fresh}, must-revalidate"),
                 (false, _) => format!("public, max-age={fresh}, stale-while-revalidate={stale}"),
             },
@@ -47,13 +47,13 @@ impl CacheControl {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Lifetime {
     fresh: u64,
-    /// The time after `fresh` in which it may serve the answer while it asks again.
+    /// The `stale-while-revalidate` time, which follows `fresh`.
     stale: u64,
     is_immutable: bool,
 }
 
 impl Lifetime {
-    /// Long enough for a cache to give one answer to all who wait. A stale answer would end the next poll at once.
+    /// Long enough for a cache to share one response among all waiting clients. A stale one would end the next poll at once.
     pub(super) const LONG_POLL: Self = Self {
         fresh: 1,
         stale: 0,

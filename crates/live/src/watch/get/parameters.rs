@@ -1,6 +1,6 @@
-//! Reads what a GET asks for from its URL and its headers.
+//! Parses a GET query from its URL and its headers.
 //!
-//! An unknown parameter is refused: a misspelt `after` would silently give an old answer.
+//! An unknown parameter is refused: a misspelt `after` would silently return stale data.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -18,10 +18,10 @@ use tidemark_protocol::{
     Bookmark, Failure, FailureKind, Freshness, ReadContract, Statement, headers,
 };
 
-/// Proxies and CDNs pass a path and a query string of this length.
+/// The limit on the path and query string, chosen so that proxies and CDNs accept them.
 const URL_BYTES_MAX: usize = 8000;
 
-/// The answer to a request with one of these headers is not for others.
+/// A request with any of these headers gets a response that shared caches must not store.
 const PRIVATE_HEADERS: [&str; 5] = [
     "authorization",
     headers::BOOKMARK,
@@ -46,12 +46,12 @@ pub(super) struct Parameters<'u> {
     mistake: Option<Failure>,
 }
 
-/// What a GET asks for.
+/// A parsed GET query.
 pub(super) struct Query {
     pub(super) statement: Statement,
     pub(super) options: RequestOptions,
     pub(super) unless: Option<ETag>,
-    /// The token is in the URL, and no header selects the answer.
+    /// The token is in the URL, and no header affects the response.
     pub(super) is_all_in_url: bool,
 }
 
@@ -117,7 +117,7 @@ impl<'u> Parameters<'u> {
         })
     }
 
-    /// Adds to the options of the headers those of the URL.
+    /// Merges the options in the headers with those in the URL.
     fn options(&self, head: &Parts, limits: &Limits) -> Result<RequestOptions, Failure> {
         let mut options = RequestOptions::read_within(limits.statements_deadline, &head.headers)?;
         options.request = None;
@@ -149,7 +149,7 @@ pub(crate) fn contract(
     after: Option<Bookmark>,
 ) -> Result<ReadContract, Failure> {
     Ok(match (session, after.map(ReadContract::Bookmark)) {
-        // Unlike a POST, a GET without a session is answered by the node that was asked.
+        // Unlike a POST, a GET without a session is answered by the receiving node.
         (ReadContract::Primary, None) => ReadContract::FirstUnconstrained,
         (session, None) => session,
         (ReadContract::Primary | ReadContract::FirstUnconstrained, Some(after)) => after,

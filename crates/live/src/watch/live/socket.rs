@@ -1,6 +1,6 @@
 //! A WebSocket with watches and streams of changes.
 //!
-//! One task reads a message or sends one, and queues nothing. While a send waits for a slow client, no source is asked for more.
+//! One task reads a message or sends one, and queues nothing. While a send waits for a slow client, no source is polled.
 //!
 //! Trap: a node has many idle sockets. The task keeps no head of a request, which would pin the server's read buffer, and boxes
 //! what it seldom needs.
@@ -38,16 +38,16 @@ use crate::watch::changes::Consumer;
 use crate::watch::message::{Message, Messages};
 use crate::watch::relay::{KEEPALIVE_INTERVAL, REQUEST_BYTES_MAX, seal, unseal};
 
-/// The streams of changes in one socket.
+/// The maximum number of change streams per socket.
 const STREAMS_MAX: usize = 16;
 
 struct Connection {
     watches: Box<Watches>,
-    /// The one that sent last is at the back.
+    /// The change streams by id, polled round-robin: the last to send is at the back.
     streams: VecDeque<(u64, Messages)>,
-    /// It stands for all messages without a token, and may itself be a refusal.
+    /// The default credential for messages that have no token. It may be an invalid one.
     credential: Credential,
-    /// The first message has come. A `state` before it would not cover the watches that another node hands over.
+    /// The first message has arrived. A `state` sent earlier would miss the watches that a relaying node hands over.
     has_begun: bool,
     /// The socket is for an end user of this app, and takes only the messages of [`user`].
     app: Option<Arc<App>>,
@@ -58,7 +58,7 @@ enum Outgoing {
     Json(Bytes),
 }
 
-/// Takes the connection over. `credential` is that of its request, and `greeting` is sent before any other message.
+/// Upgrades the connection to a WebSocket. `credential` is the upgrade request's, and `greeting` is sent first.
 pub(super) fn upgrade(
     upgrade: Upgrade,
     watches: Box<Watches>,
@@ -91,7 +91,7 @@ pub(super) fn upgrade(
 }
 
 impl Connection {
-    /// Runs until the client goes, or until a failure that it must be told.
+    /// Runs until the client disconnects, or returns a failure that must be sent to it.
     async fn serve(&mut self, socket: &mut Socket, greeting: Option<Bytes>) -> Result<(), Failure> {
         if let Some(json) = greeting {
             let (kind, message) = self.encode(json);
@@ -126,7 +126,7 @@ impl Connection {
                     json = poll_fn(|cx| poll_streams(&mut self.streams, cx)) => Ok(Outgoing::Json(json)),
                 }
             };
-            // Watches that were sent together are read before the first is answered.
+            // Prefer reading to sending, so that watches sent together are all read before the first is answered.
             let replies = tokio::select! {
                 biased;
                 elapsed = timer => match elapsed {
@@ -147,7 +147,7 @@ impl Connection {
                 }
                 frame = socket.next() => match frame {
                     Some(Ok(Frame::Close(_))) | None => {
-                        // The library has queued the answer to it.
+                        // Flush the close reply that the library has queued.
                         let _ = socket.flush().await;
                         return Ok(());
                     }
@@ -158,7 +158,7 @@ impl Connection {
                         };
                         refusals.into_iter().map(Outgoing::OfWatches).collect()
                     }
-                    // Between nodes that is damage, and the other node will connect again.
+                    // Between nodes an unreadable frame means corruption. The other node will reconnect.
                     Some(Err(_)) if is_for_node => return Ok(()),
                     Some(Err(error)) => return Err(unreadable(&error)),
                 },
@@ -193,12 +193,12 @@ impl Connection {
         let backlog = self.watches.search.gateway.backlog.clone();
         drop(self);
         if send(socket, &backlog, kind, error).await.is_ok() {
-            // A client that is gone needs no reason.
+            // Ignore a failed send: the client is gone.
             let _ = socket.send(close).await;
         }
     }
 
-    /// Another node gets signs of life, and a stranger is cut off. All other sockets have no timer.
+    /// Returns the keepalive interval for a node, or the `hello` timeout for an unauthenticated client. Otherwise `None`.
     fn timer(&self) -> Option<Duration> {
         match self.watches.search.is_for_node {
             true => Some(KEEPALIVE_INTERVAL),
@@ -215,7 +215,7 @@ impl Connection {
         (Data::Text, json)
     }
 
-    /// Does what a frame asks for. Returns the errors of the watches and streams that it has refused.
+    /// Handles a frame. Returns an error message for each watch or stream that it refuses.
     fn receive(&mut self, frame: Frame) -> Result<Vec<Message>, Failure> {
         let mut refusals = Vec::new();
         for message in self.decode(frame, |text| serde_json::from_str(text), &mut refusals)? {
@@ -224,7 +224,7 @@ impl Connection {
         Ok(refusals)
     }
 
-    /// Returns the messages of a frame. `parse` reads one that is not from a node.
+    /// Returns the messages in a frame. `parse` parses a client's message; nodes use another format.
     fn decode(
         &mut self,
         frame: Frame,
@@ -247,7 +247,7 @@ impl Connection {
             Frame::Binary(_) => return Err(malformed(&"this socket takes only text")),
             Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => Vec::new(),
         };
-        // Any client can ask as a node does, and each message may cost the check of a signature.
+        // Limit the batch: any client can imitate a node, and each message may cost a signature check.
         if messages.len() > WATCHES_MAX + 1 {
             return Err(malformed(
                 &"a node hands over the watches of one socket at most",
@@ -266,7 +266,7 @@ impl Connection {
 
         let head: Head = serde_json::from_str(text).map_err(|_| malformed(error))?;
         self.unwatch(head.id);
-        // The error of a tagged enum does not name the field.
+        // Parse again as a watch, since serde's error for a tagged enum does not name the invalid field.
         let watch = parse_fields::<WatchMessage>(&mut serde_json::Deserializer::from_str(text));
         let named = watch
             .err()
@@ -327,7 +327,7 @@ impl Connection {
         }
         self.credential = self.credential_of(token);
         let has_token = token.is_some() || self.credential.token().is_some();
-        // Otherwise each watch must bring its own token.
+        // If the socket has no token and the node requires one, each watch must bring its own.
         if has_token
             || self
                 .watches
@@ -345,7 +345,7 @@ impl Connection {
         let Some(token) = token else {
             return self.credential.clone();
         };
-        // The upgrade has checked the origin of the page.
+        // Empty headers suffice, since the upgrade has already checked the page's origin.
         let (head, ()) = Request::new(()).into_parts();
         self.watches.search.gateway.credential_of(&head, token)
     }

@@ -1,12 +1,12 @@
-//! The watches of one connection, which outlive their sources.
+//! The watches (live queries) of one connection. They survive a change of source: this node, or a relay from a leader.
 //!
 //! A new source gets all watches in one step, each with the ETag of its last answer, and the last bookmark. So equal rows are
 //! not sent again, bookmarks never go back, and the first `state` covers every watch.
 //!
-//! Each watch has a token, which the node that runs it checks. A connection without a token of its own finds its source with
-//! that of a watch, and has none while it has no watch.
+//! Each watch has a token, which the node that runs it checks. A connection without a token of its own finds its source with a
+//! watch's token, and has no source while it has no watch.
 //!
-//! The watches of an end user have names in place of SQL, and share the connection's token.
+//! The watches of an end user have statement names in place of SQL, and share the connection's token.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
@@ -29,9 +29,9 @@ use crate::watch::message::{Message, without_confirmations};
 use crate::watch::search::{Found, Open, Search, handed_back};
 use crate::watch::tokens::{Registration, Throttle};
 
-/// The watches of one connection. The source has this limit too, but there may be none.
+/// The maximum number of watches per connection. The source enforces it too, but a connection may have no source.
 pub(super) const WATCHES_MAX: usize = 256;
-/// The size of their messages together, each with its token.
+/// The maximum total size of a connection's watch messages, including their tokens.
 const WATCHES_BYTES_MAX: usize = 1 << 20;
 
 type Source = Found<Box<dyn Subscription>>;
@@ -44,20 +44,20 @@ pub(super) struct Watches {
     candidate: Option<Box<dyn Subscription>>,
     /// The connection's own token.
     own: Option<Registration>,
-    /// The watch whose token the search uses instead.
+    /// The watch whose token is used to search for a source, if the connection has no token.
     lender: Option<u64>,
-    /// The values are boxed, because a node of the map has room for eleven.
+    /// The values are boxed, because a `BTreeMap` node allocates room for eleven of them.
     watches: BTreeMap<u64, Box<Watched>>,
-    /// The newest bookmark that the client has got or asked for.
+    /// The newest bookmark that the client has received or requested.
     floor: Option<Bookmark>,
-    /// Watches that have ended, and whose client does not know it yet.
+    /// Watches that have failed, whose errors are yet to be sent to the client.
     ended: VecDeque<(u64, Failure)>,
     alarm: Arc<Notify>,
     throttle: Throttle,
 }
 
 struct Watched {
-    /// Its `etag` follows the answers.
+    /// The client's watch request. Its `etag` is updated with each result.
     message: WatchMessage,
     is_answered: bool,
     bytes: usize,
@@ -105,7 +105,7 @@ impl Watches {
         })
     }
 
-    /// Gives the connection a token of its own. It ends with that token.
+    /// Sets the connection's own token. The connection ends when that token becomes invalid.
     pub(super) fn admit(&mut self, credential: Credential) -> Result<(), Failure> {
         self.own = Some(self.register(credential, Activity::Socket)?);
         Ok(())
@@ -127,7 +127,7 @@ impl Watches {
         }
     }
 
-    /// Replaces the connection's own token, also in the watches that have it. An end user's must have the same claims.
+    /// Replaces the connection's token, also in the watches that use it. An end user's new token must have the same claims.
     pub(super) fn renew_own(&mut self, credential: &Credential) -> Result<(), Failure> {
         let Some(old) = self.own.as_ref().map(Registration::credential) else {
             return self.admit(credential.clone());
@@ -161,7 +161,7 @@ impl Watches {
         Ok(())
     }
 
-    /// The node checks the new token as that of a new watch. The answer is kept, so nothing runs and nothing is sent.
+    /// Replaces a watch's token, and checks it as for a new watch. The result is cached, so nothing runs or is sent.
     fn replace_token(&mut self, id: u64, credential: Credential) -> Result<(), Failure> {
         let token = credential.token().map(str::to_owned);
         let registration = self.register(credential, Activity::Watch)?;
@@ -184,7 +184,7 @@ impl Watches {
         self.own.is_some() || !self.watches.is_empty()
     }
 
-    /// Finds a source within the client's request. Returns the answer that sends another node elsewhere, if there is one.
+    /// Finds the first source during the client's request. May return a response that redirects a relaying node.
     pub(super) async fn open(
         &mut self,
         caller: &Caller<'_>,
@@ -218,7 +218,7 @@ impl Watches {
             .filter(|_| !is_of_user)
             .map(str::to_owned);
         let registration = self.register(credential, Activity::Watch)?;
-        // A relayed watch must have the same size at the leader, whatever its ETag is by then.
+        // Leave the ETag out of the size, so that the leader computes the same size for a relayed watch.
         let sized = (
             &message.sql,
             &message.params,
@@ -301,7 +301,7 @@ impl Watches {
                     self.raise_floor(cursor.bookmark);
                     self.note_answers(json, etags);
                 }
-                // The leader and this node may both notice that a token has ended.
+                // Skip a duplicate error: the leader and this node may both notice that a token has become invalid.
                 Message::Error(Some(id), _) if !self.watches.contains_key(id) => continue,
                 Message::Error(Some(id), _) => self.unwatch(*id),
                 Message::Stale(_) | Message::End(_) | Message::Error(None, _) => {}
@@ -310,7 +310,7 @@ impl Watches {
         }
     }
 
-    /// Keeps the ETags of a `state`. A new source confirms those that it was handed, which is no news for the client.
+    /// Records the ETags of a `state` message, and strips the entries in which a new source only confirms an unchanged one.
     fn note_answers(&mut self, json: &mut Bytes, etags: &[(u64, ETag)]) {
         let mut known = Vec::new();
         for (id, etag) in etags {
@@ -355,7 +355,7 @@ impl Watches {
             (Some(Found::There(relay)), Some(candidate)) => tokio::select! {
                 biased;
                 update = candidate.next() => {
-                    // The relay may have advanced meanwhile, and only a new subscription takes a floor.
+                    // Subscribe again: the relay may have advanced, and only a new subscription accepts a minimum bookmark.
                     let caught_up = matches!(update, Update::State(_));
                     let fresh = caught_up.then(|| self.subscribe_here()).flatten();
                     self.candidate = None;
@@ -384,7 +384,7 @@ impl Watches {
             }
             Update::State(state) => {
                 self.search.count_usage(0, state.json.len());
-                // The answers may be for several tokens, which share the rows evenly.
+                // The results may belong to several tokens, so split the rows evenly among the watches.
                 for watched in state
                     .etags
                     .iter()
@@ -408,7 +408,7 @@ impl Watches {
         message.map(Some)
     }
 
-    /// Now and then, asks this node whether it has what the relay has delivered.
+    /// While relaying, periodically opens an empty local subscription to test whether this node has caught up.
     fn nominate(&mut self) {
         if let (Some(Found::There(_)), None, Some(floor)) =
             (&self.source, &self.candidate, self.floor)
@@ -514,7 +514,7 @@ impl Watches {
             .and_then(|()| caller.check(database, Right::Read))
         {
             Ok(()) => subscription.watch(watch),
-            // The database has just left, and a right by its name cannot be checked here.
+            // The database has just left this node, so a grant by name cannot be checked. Search for a new source.
             Err(_) if gateway.names.name(database).is_none() => {
                 self.source = None;
                 Ok(())

@@ -13,7 +13,7 @@ use crate::watch::backlog::{Backlog, PIECE_BYTES};
 /// Bytes read at a time. Each socket keeps a buffer of this size.
 const READ_BYTES: usize = 1024;
 
-/// Returns the response, and the socket that follows it. That takes messages up to `bytes_max`.
+/// Returns the upgrade response, and a future of the socket, which accepts messages up to `bytes_max`.
 pub(super) fn accept(
     upgrade: Upgrade,
     bytes_max: usize,

@@ -70,7 +70,7 @@ impl Node {
         self.files.database.snapshot().unwrap()
     }
 
-    /// Starts a try, as a new process would.
+    /// Starts a transfer attempt, as a restarted process would.
     fn fetch(&self, resumes: bool) -> Transfer {
         let mut receiver = ImageReceiver::open(self.directory.path(), ID).unwrap();
         let hashes = receiver.offer(OldPages::known(self.snapshot()));
@@ -145,7 +145,7 @@ fn overwrite(path: &DiskPath, page: u64, bytes: &[u8]) {
         .unwrap();
 }
 
-/// At stake: a stream of changes would show two transactions as one, at this node alone.
+/// If a delta were reported as a transaction, this node's change streams would show several transactions as one.
 #[test]
 fn a_delta_is_a_jump_for_listeners() {
     #[derive(Default)]
@@ -177,7 +177,7 @@ fn one_row_is_a_delta_for_which_neither_side_reads_other_pages() {
     let [mut source, mut copy] = [50; 2].map(Node::with_rows);
     assert!(matches!(copy.fetch(true).run(&source), (Image::Same, 0)));
     source.write("UPDATE t SET n = n + 1 WHERE id = 3");
-    // Reading this page would fail.
+    // Corrupt an unchanged page on both sides, so that reading it would fail.
     for node in [&mut source, &mut copy] {
         node.files
             .owner
@@ -215,7 +215,7 @@ fn a_delta_may_change_no_page() {
 
 #[test]
 fn the_next_try_gets_what_is_missing_torn_lost_or_changed() {
-    // A new file, and a delta.
+    // The first case transfers a whole new file, the second a delta.
     for (rows, resumes) in [(400, false), (900, true)] {
         let [mut source, copy] = [rows; 2].map(Node::with_rows);
         source.write("UPDATE t SET n = n + 1 WHERE id <= 400");
@@ -235,7 +235,7 @@ fn the_next_try_gets_what_is_missing_torn_lost_or_changed() {
     }
 }
 
-/// At stake: a slow receiver makes the WAL grow without a bound, or never gets a whole state.
+/// A slow receiver must get a complete state, without making the sender's WAL grow without limit.
 #[test]
 fn an_image_ends_however_much_is_written_and_never_holds_a_checkpoint_back() {
     for (resumes, rows_written) in [(true, 3), (true, 300), (false, 300)] {

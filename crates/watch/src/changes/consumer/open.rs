@@ -1,4 +1,4 @@
-//! Finds where a stream begins.
+//! Opens a change stream, and resolves its starting position.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ impl Consumer {
         database: DatabaseId,
         request: ChangesRequest,
     ) -> Result<Self, Stop> {
-        // The first message comes soon, but after the wait for a turn has had its outcome.
+        // Send the first heartbeat early, but only after a wait for a permit would have timed out.
         let config = &context.config;
         let heartbeat_at = Instant::now() + config.heartbeat.min(config.wait_max * 5 / 4);
         let stop = |failure| forward_or_fail(context, database, failure, None);
@@ -66,7 +66,7 @@ impl Consumer {
         let at = at
             .or(copy.position)
             .ok_or_else(|| stop(unreadable(database)))?;
-        // The decoder comes first, so that it has what follows a snapshot.
+        // Subscribe to the decoder before taking a snapshot, so that it buffers the changes after the snapshot.
         let mut buffer = Decoders::subscribe(context, database, &copy, format);
         let head = decoded(context, &mut buffer, at).await.map_err(stop)?;
         let cursor = named.unwrap_or_else(|| selection.bookmark(head).into());
@@ -95,7 +95,7 @@ impl Consumer {
         Ok(consumer)
     }
 
-    /// Starts a snapshot that needs no history. A cursor that is in one already keeps its state, which may have passed.
+    /// Starts a snapshot from the local copy. A cursor inside a snapshot of an older state is left to use the history.
     async fn snapshot_of_present(&mut self) -> Result<(), Failure> {
         let (context, selection, cursor) = (&self.context, &self.selection, &mut self.cursor);
         let turn = context.snapshots.take(context.config.wait_max).await?;
@@ -117,7 +117,7 @@ fn before_snapshot(selection: &Selection, at: Position) -> Cursor {
     selection.inside(&Header::between(at, at), 0, Inside::check_of(at))
 }
 
-/// Verifies a bookmark, and waits for it as a read does. That does not compare the checksum of an older state.
+/// Verifies a bookmark, and waits for the local copy to reach it. The checksum of an older position is not compared.
 async fn reach(context: &Context, selection: &Selection, bookmark: Bookmark) -> Result<(), Stop> {
     bookmark
         .verify(&selection.key, selection.database)
@@ -137,7 +137,7 @@ async fn reach(context: &Context, selection: &Selection, bookmark: Bookmark) -> 
     Err(forward_or_fail(context, selection.database, failure, None))
 }
 
-/// Waits until the decoder has reached a position that the copy has. Returns the decoder's own.
+/// Waits until the decoder has reached `at`, which the local copy has applied. Returns the decoder's position.
 async fn decoded(
     context: &Context,
     buffer: &mut watch::Receiver<Buffer>,

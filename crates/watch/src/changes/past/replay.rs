@@ -1,11 +1,11 @@
 //! Goes through the history of a database, and shows the states before and after each transaction.
 //!
-//! The replay lays the pages that were written over its first state. They lie in a file without a name, which has at most one
+//! The replay overlays the written pages on its first state. They are stored in an unnamed temporary file, which has at most one
 //! version of each page and one block of the history. Memory grows with some 30 bytes for each page.
 //!
 //! - Each transaction must lead to the checksum of its position, and each page that is read must have its hash.
-//! - The first state may need a snapshot of the live database, which keeps the WAL from starting over. So the caller works
-//!   in turns: [`Replay::load`], some [`Replay::step`]s on a thread, [`Replay::release`]. Only then may it wait for a consumer.
+//! - The first state may need a snapshot of the live database, which keeps the WAL from starting over. So the caller works in cycles:
+//!   [`Replay::load`], some [`Replay::step`]s on a thread, [`Replay::release`]. Only then may it wait for a consumer.
 //! - If the first state cannot be resumed, the state that the replay has reached takes its place.
 //! - After a failure, the replay must be dropped.
 
@@ -23,13 +23,13 @@ use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Pos
 
 use super::{Blocks, Commit, Following, Pages, Past, PastState, no_page};
 
-/// A past state that moves towards the present.
+/// Replays a database's history, from a past state towards the current one.
 #[derive(Debug)]
 pub struct Replay {
     past: Arc<dyn Past>,
     database: DatabaseId,
     position: Position,
-    /// This is set while the first state is ahead of `position`: it is that of a branch, and the next step leads there.
+    /// The position of `store.first` while it is ahead of `position`: a branch's initial state, which the next step reaches.
     first_position: Option<Position>,
     store: PageStore,
     /// The pages of the state at `position`, page 1 first.
@@ -49,7 +49,7 @@ pub struct Step<'r> {
     pub commit: Commit,
     pub old: ReplayPages<'r>,
     pub new: ReplayPages<'r>,
-    /// The pages that it wrote, ascending.
+    /// The pages that the transaction wrote, in ascending order.
     pub written: &'r [PageNo],
 }
 
@@ -58,7 +58,7 @@ pub struct Step<'r> {
 pub struct ReplayPages<'r> {
     store: &'r PageStore,
     pages: &'r [Version],
-    /// This is set for the state before the last transaction.
+    /// If set, the last transaction is undone on reading, which gives the state before it.
     undo: Option<&'r Undo>,
 }
 
@@ -66,11 +66,11 @@ pub struct ReplayPages<'r> {
 #[derive(Clone, Copy, Debug, Default)]
 struct Version {
     hash: u64,
-    /// Its place in the file. A page of the first state has none.
+    /// The page's index in the temporary file, or `None` if it is read from the replay's first state.
     slot: Option<u32>,
 }
 
-/// What the last transaction replaced.
+/// The page versions that the last transaction overwrote or truncated.
 #[derive(Debug, Default)]
 struct Undo {
     page_count: u32,
@@ -133,7 +133,7 @@ impl Replay {
     /// has applied no later transaction. It is safe to cancel.
     pub async fn load(&mut self) -> Result<bool, Failure> {
         if self.block.is_empty() && self.loaded.is_none() {
-            // This may wait for another node.
+            // Release the snapshot first, because the lookup may wait for another node.
             self.release();
             match self.past.following(self.database, self.position).await? {
                 Following::Nothing => return Ok(false),
@@ -207,7 +207,7 @@ impl Replay {
             Ok(())
         });
         let commits = match commits {
-            // The next load begins with this block, and takes it from another voter if it is damaged.
+            // Defer the error: the next `load` starts at this block, and fetches it from another voter if it is damaged.
             Err(_) if self.position != loaded_at => return Ok(()),
             commits => commits?,
         };
@@ -300,7 +300,7 @@ impl PageStore {
             Some((file, slot)) => *into = file.bytes().as_chunks().0[slot as usize],
             // This is the page with SQLite's lock bytes, which is never written.
             None if version.hash == 0 => into.fill(0),
-            // The first state may already be that of a branch.
+            // Page 1 of the empty database. `first` may already have been replaced by a branch's initial state.
             None if page.0 == 1 && version.hash == genesis_position().checksum.0 => {
                 *into = *Owner::EMPTY_PAGE
             }

@@ -1,4 +1,4 @@
-//! What slow consumers may hold, and what is left when they have gone.
+//! The resources that slow consumers may hold, and their release when the consumers disconnect.
 
 use tidemark_engine::CheckpointMode;
 
@@ -96,7 +96,7 @@ async fn snapshots_leave_room_in_the_spool_for_transactions() {
     sleep(Duration::from_secs(62)).await;
     assert_eq!(server.metrics().spool_bytes.used(), 0);
 
-    // A transaction that is too large ends only the streams that want it.
+    // An oversized transaction ends only the streams that select its table.
     let mut other = server.open(json!({"tables": "other"})).await;
     let [since, small, _] = [1, 1, 400].map(|count| fixture.insert(count));
     assert_eq!(
@@ -235,7 +235,7 @@ async fn files_leave_the_reserve_of_the_disk() {
     assert_eq!(client.read_to(fixture.insert(1)).await.len(), 1);
 }
 
-/// The owner pins a snapshot instead of copying so many old pages.
+/// For a batch this large, the owner connection pins a snapshot instead of copying the old pages.
 #[tokio::test(start_paused = true)]
 async fn batch_that_pins_a_snapshot_is_decoded_and_dropped() {
     let fixture = Fixture::with_table();

@@ -224,7 +224,7 @@ async fn jump_is_replayed_by_a_voter_and_forwarded_by_a_replica() {
     let (voter, replica) = (fixture.voter(|_| ()), fixture.replica());
     let mut at_voter = voter.open(json!({"since": "snapshot"})).await;
     let mut at_replica = replica.open(json!({})).await;
-    // Sleep is no jump.
+    // Closing and reopening the copy at the same position does not interrupt the streams.
     fixture.node.jump(&[]);
     at_replica.read_to(fixture.insert(1)).await;
     settle().await;

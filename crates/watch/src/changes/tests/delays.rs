@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use super::*;
 use crate::changes::selection::heartbeat;
 
-/// Runs each job after so many milliseconds.
+/// Runs each job after a delay, in milliseconds.
 struct Slow(AtomicU64);
 
 impl Threads for Slow {
@@ -66,7 +66,7 @@ async fn changes_of_a_stale_copy_say_so() {
     assert_eq!(client.item().await, heartbeat(end.into()));
 }
 
-/// At stake: after a restart, each consumer would read all tables, two at a time.
+/// Without a shared replay, each consumer would read all tables after a restart, two consumers at a time.
 #[tokio::test(start_paused = true)]
 async fn consumers_that_lack_the_same_transactions_share_a_replay() {
     let fixture = Fixture::with_table();

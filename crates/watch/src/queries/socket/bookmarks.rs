@@ -1,7 +1,7 @@
 //! The bookmarks that a socket waits for.
 //!
-//! A bookmark that the shown state plainly includes needs no check. Any other is checked as that of a read: a recovery may have
-//! lost its state, or the copy may not get there.
+//! A bookmark that the published position has reached in the same epoch needs no check. Any other is checked like a read's bookmark:
+//! a recovery may have lost its state, or the copy may not reach it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::copies::{Admitted, Contract};
 use crate::queries::database::WatchedDatabase;
 use crate::queries::table::includes;
 
-/// A copy that does not reach a bookmark in this time leaves the socket to the leader.
+/// If the local copy does not reach a bookmark in this time, the socket is forwarded to the leader.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// Beyond so many waiting `reach`es, the newest stands for those before it.
+/// Pending `reach` requests beyond this number are merged into one, with the newest bookmark.
 const REACHES_MAX: usize = 16;
 
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub(super) struct Bookmarks {
 }
 
 struct Wanted {
-    /// The watch whose `after` it is. `None` means a `reach`.
+    /// The id of the watch that gave this bookmark as `after`, or `None` for a `reach` request.
     watch: Option<u64>,
     bookmark: Bookmark,
     is_checked: bool,
@@ -61,7 +61,7 @@ impl Bookmarks {
         self.wanted.iter().any(|it| it.watch == Some(watch))
     }
 
-    /// Drops the bookmarks that `shown` includes, and raises `floor` to them. Returns whether a `reach` was among them.
+    /// Removes the bookmarks that `shown` has reached, and if any, raises `floor` to `shown`. Returns whether one was a `reach`.
     pub(super) fn pass(&mut self, shown: Position, floor: &mut Option<Position>) -> bool {
         let is_met = |it: &mut Wanted| {
             let wanted = it.bookmark.claimed();
@@ -75,7 +75,7 @@ impl Bookmarks {
         has_reached
     }
 
-    /// Checks one bookmark at a time. Returns what to tell the gateway if one cannot be met here.
+    /// Checks one bookmark at a time. Returns the update for the gateway if one cannot be met on this node.
     pub(super) fn check(
         &mut self,
         database: &WatchedDatabase,

@@ -1,4 +1,4 @@
-//! A watch that runs at an interval, outside the rounds.
+//! A watch whose query is rerun at a fixed interval, instead of after writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +24,11 @@ pub(super) struct Interval {
     every: Duration,
     run_max: Option<Duration>,
     job: Option<Job<Result<Sample, Failure>>>,
-    /// The next job starts when the socket has taken this. So nothing runs for a client that does not read.
+    /// The result that the socket has yet to take. No job starts until then, so nothing runs for a client that does not read.
     ready: Option<Sample>,
     /// The state of the last answer, and when the next one is due.
     last: Option<(Position, Instant)>,
-    /// The rows that its own runs have read, until the socket takes them.
+    /// The rows read by this watch's own runs that the socket has not reported yet.
     pub(super) rows_read: u64,
     payer: Option<Arc<dyn Payer>>,
     _counted: Counted,
@@ -41,7 +41,7 @@ struct Sample {
     _counted: Counted,
 }
 
-/// Charges the time of a run, also if that fails or is stopped.
+/// A guard that charges a run's time to the payer, even if the run fails or is cancelled.
 struct Bill<'p> {
     payer: Option<&'p dyn Payer>,
     begun: Instant,
@@ -112,7 +112,7 @@ impl Interval {
                     {
                         Ok(sample) => return Ok(sample),
                         Err(RunError::Failed(failure)) => return Err(failure),
-                        // A round then finds the same, and the socket tells its client.
+                        // Trigger a round, which also finds the copy unreadable, so that the socket notifies its client.
                         Err(RunError::Unreadable) => database.ask_for_view(),
                     }
                     sleep(database.shared.config.check_every).await;
@@ -122,19 +122,19 @@ impl Interval {
         Ok(self.ready.as_ref().map(|sample| &sample.found))
     }
 
-    /// Notes that the socket has dealt with the answer. Returns whether there was one.
+    /// Marks the ready result as consumed, and schedules the next run. Returns whether there was a result.
     pub(super) fn take(&mut self) -> bool {
         let Some(Sample { found, taken, .. }) = self.ready.take() else {
             return false;
         };
-        // A query that takes longer than its interval still pauses.
+        // Pause for at least half the interval, even if the query took longer than the interval.
         let due = (taken + self.every).max(Instant::now() + self.every / 2);
         self.last = Some((found.position, due));
         true
     }
 }
 
-/// Takes any answer that is younger than the interval. So all sockets that watch a query share its runs.
+/// Returns a cached result that is current or younger than the interval, or else runs the query. So sockets share runs.
 async fn sample(
     database: &Arc<WatchedDatabase>,
     query: &Arc<Query>,
@@ -182,7 +182,7 @@ async fn sample(
             (now, found)
         }
     };
-    // A client that does not read holds this answer.
+    // Reserve the result's memory, because a client that does not read keeps it alive.
     let bytes = if found.has_run {
         found.answer.bytes()
     } else {

@@ -1,4 +1,4 @@
-//! Work of a socket that may hold a copy open. It has a task of its own, so that a slow client cannot stall it.
+//! A socket's background job, which may keep a database open. It is a separate task, so a slow client cannot stall it.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use tidemark_protocol::Failure;
 use tokio::sync::Notify;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-/// Dropping this stops the work.
+/// A handle to a background job. Dropping it cancels the job.
 pub(super) struct Job<T>(oneshot::Receiver<T>);
 
 impl<T: Send + 'static> Job<T> {
@@ -23,7 +23,7 @@ impl<T: Send + 'static> Job<T> {
                 () = done.closed() => return,
                 output = work => output,
             };
-            // The socket may have gone.
+            // Sending fails only if the job was cancelled.
             let _ = done.send(output);
             socket.notify_one();
         });

@@ -13,12 +13,12 @@ use super::{EntryId, Table, includes};
 use crate::queries::patch::Patch;
 use crate::queries::query::{Answer, Query};
 
-/// No socket is woken to pay for fewer rows than this.
+/// Rows read are charged once each watcher's share reaches this number, because charging wakes the sockets.
 const SHARE_ROWS_MIN: u64 = 1000;
-/// Processor time is divided once each watcher's share is this much.
+/// CPU time is charged once each watcher's share reaches this amount.
 const SHARE_TIME_MIN: Duration = Duration::from_micros(100);
 
-/// One watch of one socket, as the table knows it.
+/// One socket's subscription to a table entry.
 pub(crate) struct Watcher {
     id: u64,
     entry: EntryId,
@@ -26,7 +26,7 @@ pub(crate) struct Watcher {
     socket: Arc<Notify>,
     /// Why the table has ended the watch.
     pub(crate) refusal: OnceLock<Failure>,
-    /// Its share of the rows that rounds have read, until the socket takes it.
+    /// This watcher's share of the rows read by reruns, until the socket collects it.
     pub(crate) rows_read: AtomicU64,
     payer: Option<Arc<dyn Payer>>,
 }
@@ -34,17 +34,17 @@ pub(crate) struct Watcher {
 #[derive(Clone)]
 pub(crate) struct Shown {
     pub(crate) answer: Arc<Answer>,
-    /// It leads here from the answer that was shown before.
+    /// The patch from the previously shown answer to this one.
     pub(crate) patch: Option<Arc<Patch>>,
 }
 
-/// What a round needs to run an entry.
+/// The data needed to rerun a live query.
 pub(crate) struct Due {
     pub(crate) query: Arc<Query>,
     pub(crate) shown: Option<Shown>,
     pub(crate) wants_patch: bool,
     pub(crate) run_max: Option<Duration>,
-    /// It pays for the run if all watchers leave meanwhile.
+    /// The first watcher's payer, which is charged for the run if all watchers leave meanwhile.
     pub(crate) payer: Option<Arc<dyn Payer>>,
 }
 
@@ -80,7 +80,7 @@ impl Table {
         entry.wants_patch |= wants_patch;
         if is_first {
             self.cached.remove(&(entry.used, id));
-            // With nothing to catch up on, a kept answer needs no round. So it does not wake a sleeping database.
+            // If the table is up to date, show a cached answer without a rerun, so that a closed database stays closed.
             let is_idle = !self.is_in_round && self.shown_at == self.timeline.visible;
             let kept = entry.current().filter(|answer| is_idle && !answer.is_slow);
             entry.shown = kept.cloned().map(|answer| Shown {
@@ -120,7 +120,7 @@ impl Table {
         }
     }
 
-    /// Divides the processor time of a run among the entry's watchers. If none is left, `first` pays.
+    /// Divides the CPU time of a run among the entry's watchers. If none is left, `first` is charged.
     pub(crate) fn charge_time(&mut self, id: EntryId, time: Duration, first: &dyn Payer) {
         let Some(entry) = self
             .entries
@@ -154,7 +154,7 @@ impl Table {
         self.release(id, now);
     }
 
-    /// Makes a cached entry of one that has lost its last watcher.
+    /// Makes an entry evictable after it has lost its last watcher.
     fn release(&mut self, id: EntryId, now: Instant) {
         let entry = self.entries.get_mut(&id).expect("it had watchers");
         (entry.shown, entry.wants_patch, entry.used) = (None, false, now);
@@ -171,7 +171,7 @@ impl Table {
         self.entries.get(&watcher.entry)?.shown.as_ref()
     }
 
-    /// Lets the shown answers follow the writes, if none was hit.
+    /// Advances `shown_at` to the visible position, if no live query needs a rerun.
     pub(super) fn advance(&mut self) {
         if self.due.is_empty() && !self.is_in_round {
             self.shown_at = self.timeline.visible;
@@ -182,7 +182,7 @@ impl Table {
         let Some(visible) = self.timeline.visible else {
             return true;
         };
-        // A round cannot see a batch that is being applied. Its publication will ask again.
+        // A rerun would not see a batch that is still being applied. The listener checks again once it is visible.
         let is_applying = self.timeline.head != Some(visible);
         self.shown_at != Some(visible) || (!self.due.is_empty() && !is_applying)
     }
@@ -192,7 +192,7 @@ impl Table {
         self.is_in_round = true;
     }
 
-    /// Lists the entries that are due: those with a shown answer, and those without.
+    /// Lists the entries that need a rerun: those with a shown answer, and those without.
     pub(crate) fn all_due(&self) -> (Vec<EntryId>, Vec<EntryId>) {
         let has_shown = |id: &EntryId| self.entries[id].shown.is_some();
         self.due.iter().copied().partition(has_shown)
@@ -210,7 +210,7 @@ impl Table {
         })
     }
 
-    /// Shows the answers of a round. Returns the sockets to wake, which the caller does without the lock.
+    /// Publishes a round's answers to subscribers. Returns the sockets, which the caller wakes after releasing the lock.
     pub(crate) fn end_round(
         &mut self,
         view: Position,
@@ -225,7 +225,7 @@ impl Table {
             else {
                 continue;
             };
-            // After a jump back, the head is before the view.
+            // The entry stays due if its answer is invalid again, or if the copy has jumped back to before the view.
             if self.timeline.head.is_some_and(|head| includes(head, view))
                 && entry
                     .current()

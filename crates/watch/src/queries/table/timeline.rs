@@ -1,7 +1,7 @@
-//! The states of a copy that its listener has heard of since the last jump.
+//! Tracks a local copy's positions and written pages since its last *jump*, a change of state without transactions.
 //!
-//! A write may come between the view of a query and the entry of its answer in the table. So while a query runs, the timeline
-//! remembers when each page was last written. If it cannot tell, the answer is true only in the state that it read.
+//! A write may occur between opening a query's view and caching its answer. So while a query runs, the timeline records when each
+//! page was last written. If that record is incomplete, the answer is valid only at the position that it read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct Timeline {
     tickets: Arc<()>,
 }
 
-/// The timeline before a view is taken. Writes are remembered while a ticket exists.
+/// The timeline's positions just before a view is opened. Written pages are tracked while any ticket exists.
 pub(crate) struct Ticket {
     head: Option<Position>,
     visible: Option<Position>,
@@ -30,7 +30,7 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
-    /// Whether the listener may have missed an apply that still runs.
+    /// Whether the timeline had no position yet, so the listener may have missed a batch that is still being applied.
     pub(crate) fn is_first(&self) -> bool {
         self.head.is_none()
     }
@@ -57,7 +57,7 @@ impl Timeline {
             self.written.clear();
             self.written_since = self.head;
         }
-        // A view that is taken from now on may still show the state before this batch.
+        // Record the pages even without tickets: a view opened from now on may still show the state before this batch.
         self.written.extend(pages.iter().map(|page| (*page, next)));
         self.head = Some(next);
     }
@@ -86,7 +86,7 @@ impl Timeline {
     }
 }
 
-/// Whether `state` is `other` or a later one. Equal numbers with another checksum are neither.
+/// Whether `state` is `other` or a later position. False for positions that differ only in their checksums.
 pub(crate) fn includes(state: Position, other: Position) -> bool {
     state == other || state.age(&other).is_gt()
 }

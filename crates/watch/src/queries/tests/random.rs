@@ -206,7 +206,7 @@ async fn check(seed: u64, steps: usize) -> Result<(), String> {
         threads.release();
         let now = node.bookmark();
         for (sql, want) in QUERIES.iter().zip(&writer.truth[&now]) {
-            // With the space it is another entry, which has no subscriber.
+            // A trailing space gives the query a separate cache entry, which has no subscriber.
             let sql = format!("{sql}{}", if rng.u8(..4) == 0 { "" } else { " " });
             let read = fixture.read(fixture.request(&sql)).await;
             let got = read.map_or_else(
@@ -219,7 +219,7 @@ async fn check(seed: u64, steps: usize) -> Result<(), String> {
                 ));
             }
         }
-        // The client does not ask: silence must mean that nothing has changed.
+        // The client sends no request here: the absence of an update must mean that nothing has changed.
         while let Some(update) = client.poll().await {
             client.apply(&update);
             check_socket(&writer.truth, client.bookmark.unwrap(), &client.answers)?;

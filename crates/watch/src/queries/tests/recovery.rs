@@ -63,7 +63,7 @@ async fn a_bookmark_of_an_earlier_epoch_gets_no_answer_unless_its_state_was_kept
     client.socket.watch(after(0, kept)).unwrap();
     assert_eq!(client.state().await.len(), 1);
 
-    // The table has the answer now, so only the check holds it back.
+    // The answer is cached now, so only the bookmark check keeps it from being sent.
     let failure = Failure::new(FailureKind::LostBookmark, "lost");
     client.socket.watch(after(1, lost)).unwrap();
     assert_eq!(client.refusal().await, (1, failure.clone()));

@@ -1,8 +1,8 @@
-//! What rounds cost, and who pays.
+//! The cost of rerunning watched queries, and which client is charged for it.
 
 use super::*;
 
-/// It reads at least 40,000 rows, and `SET_FIRST` does not change its answer.
+/// A query that reads at least 40,000 rows, and whose answer `SET_FIRST` does not change.
 const SCAN: &str = "SELECT count(*) FROM t a, t b WHERE a.n + b.n < 0";
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +78,7 @@ async fn a_round_gives_way_after_its_turn_and_keeps_its_state() {
     fixture.threads.hold();
     let written = fixture.node.write("UPDATE t SET n = 1");
     settle().await;
-    // The test queues as the round of another database does.
+    // Queue for a turn, as another database's round of queries would.
     let turn = fixture.queries.0.turns.reserve(1);
     let (turn, ()) = tokio::join!(turn, fixture.threads.step());
     fixture.node.write("UPDATE t SET n = 2");
@@ -143,7 +143,7 @@ async fn every_state_says_so_while_a_round_waits_long() {
     drop(turn);
     sleep(Duration::from_secs(1)).await;
     assert_eq!(lagging.get(), 0);
-    // The second client's answer is the same, so only the end of the lag causes its state.
+    // The second client's answer is unchanged, so it gets a state message only because the lag has ended.
     for (client, answers) in clients.iter_mut().zip([1, 0]) {
         assert_eq!(client.state().await.len(), answers);
         assert_eq!((&client.stale, client.bookmark), (&None, Some(written)));

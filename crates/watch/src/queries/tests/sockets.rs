@@ -128,7 +128,7 @@ async fn a_resumed_socket_gets_one_state_without_the_answers_that_it_has() {
             ..watch(1, LAST)
         })
         .unwrap();
-    // The first answer is ready, but the client's second one is not true beside it.
+    // The first answer is ready, but would be inconsistent with the client's outdated second answer.
     assert!(matches!(client.message().await, Update::Stale(_)));
     fixture.threads.release();
     assert_eq!(client.state().await.len(), 2);

@@ -156,7 +156,7 @@ async fn only_a_transaction_on_an_old_snapshot_ends_for_a_checkpoint() {
     panic!("it goes on for ever");
 }
 
-/// This is the time that a forgotten transaction costs those who wait for it.
+/// The idle timeout is how long an abandoned transaction can block other clients.
 #[tokio::test(start_paused = true)]
 async fn idle_time_is_five_seconds_and_halves_with_each_forgotten_transaction() {
     for (forgotten, idle_ms) in [(0, 5000), (1, 2500), (2, 1250), (20, 300)] {

@@ -1,7 +1,7 @@
 //! A client that reads and restores its database by time, while wall clocks jump.
 //!
-//! The client knows the true time, and so which rows each time must give. A cell may refuse a time only for a gap in its history,
-//! or if some voter has doubted its clock. Once most clocks of a cell were wrong together, only `now` can still be judged.
+//! The client knows the true time, and so which rows each time must give. A cell may refuse a time only for a gap in its history, or
+//! if some voter has distrusted its clock. Once most clocks of a cell were wrong together, only `now` can still be checked.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{ApiRequest, Kind, Refusal, Retrier, Stop, TABLE, VALUES, refused};
 
-/// No write comes this close to a time that the client asks for. Voters know each other's clocks only to a round trip.
+/// The minimum distance between a write and a requested time. Voters can compare clocks only to within a round trip.
 const MARGIN: Duration = Duration::from_millis(1100);
 
 impl Retrier<'_> {
@@ -41,7 +41,7 @@ impl Retrier<'_> {
         Ok(())
     }
 
-    /// Returns whether the read was answered and judged.
+    /// Reads at `moment`, and compares with `expected`. Returns whether the comparison was possible.
     async fn read_at(&mut self, moment: &str, expected: &[u64]) -> Result<bool, Stop> {
         let (host, monitor) = (self.any_host(), &self.table.monitor);
         let read = ApiRequest::query(&self.name, VALUES).at(moment);

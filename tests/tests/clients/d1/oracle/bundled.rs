@@ -1,4 +1,4 @@
-//! The D1 that workerd has bundled, asked without a binding in between.
+//! The D1 that workerd has bundled, called directly, without a binding.
 //!
 //! `wrangler.jsonc` with `d1_databases` makes workerd write itself a configuration in which the bundled
 //! module `/workerd/d1.js` serves each database. This is that configuration by hand, with a Worker in
@@ -25,7 +25,7 @@ export default {
 /// A running workerd with a database for each group of the corpus.
 pub(super) struct Bundled {
     worker: Worker,
-    // Last: it goes when the process has.
+    // Declared last, so that the directory is deleted after the process has exited.
     _directory: TempDir,
 }
 

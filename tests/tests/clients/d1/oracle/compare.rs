@@ -14,9 +14,9 @@ const NOT_COMPARED: [&str; 5] = [
 /// One place where the answers differ.
 #[derive(Debug)]
 pub(super) struct Difference {
-    /// Such as `[0].meta.rows_read`.
+    /// The JSON path, such as `[0].meta.rows_read`.
     pub(super) place: String,
-    /// What the bundled D1 has there; none if nothing.
+    /// The bundled D1's value at that path, if any.
     pub(super) theirs: Option<Value>,
     pub(super) ours: Option<Value>,
     /// The reason, if it is one that holds for every request.
@@ -47,7 +47,7 @@ pub(super) fn differences(theirs: &Value, ours: &Value) -> Vec<Difference> {
     found
 }
 
-/// Of an answer, the error or the rows.
+/// Extracts the rows or the error from a response.
 fn gist(answer: &Value) -> Value {
     match answer.as_array() {
         Some(elements) => elements.iter().map(|one| one["results"].clone()).collect(),
@@ -55,7 +55,7 @@ fn gist(answer: &Value) -> Value {
     }
 }
 
-/// Sorts what differs in the same way in many answers.
+/// Returns the general rule that explains a recurring difference, if there is one.
 fn rule(difference: &Difference, answer: &Value) -> Option<&'static str> {
     let (element, field) = difference.place.strip_prefix('[')?.split_once("].meta.")?;
     let meta = &answer[element.parse::<usize>().ok()?]["meta"];

@@ -36,10 +36,10 @@ pub(super) struct Group {
     pub(super) requests: Vec<Request>,
 }
 
-/// What is sent once to both.
+/// A request that is sent to both D1 and Tidemark.
 pub(super) struct Request {
     pub(super) line: usize,
-    /// As the file has it.
+    /// The request as written in the corpus file.
     pub(super) text: String,
     pub(super) endpoint: Endpoint,
     pub(super) body: String,
@@ -49,7 +49,7 @@ pub(super) struct Request {
 /// A reason why answers differ, and where.
 struct Differs {
     reason: String,
-    /// The beginning of the place; empty for anywhere.
+    /// A prefix of the JSON path; empty matches every path.
     place: String,
 }
 
@@ -61,7 +61,7 @@ pub(super) enum Endpoint {
     Execute,
 }
 
-/// What a line is a part of.
+/// Whether a line is a whole request, or part of a batch or an `exec()`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Whole,
@@ -86,14 +86,14 @@ impl Corpus {
         Self { groups }
     }
 
-    /// Of requests.
+    /// The total number of requests.
     pub(super) fn len(&self) -> usize {
         self.groups.iter().map(|group| group.requests.len()).sum()
     }
 }
 
 impl Request {
-    /// Why the answers may differ at `place`. The narrowest that is said counts.
+    /// Why the responses may differ at the JSON path `place`. The longest matching prefix wins.
     pub(super) fn reason(&self, place: &str) -> Option<&str> {
         let fits = self.differs.iter().filter(|d| place.starts_with(&d.place));
         let narrowest = fits.max_by_key(|differs| differs.place.len());
@@ -227,7 +227,7 @@ fn statement(line: &str, place: &str) -> Value {
     Value::Object(statement)
 }
 
-/// With every `${count|text|separator}` replaced by as many.
+/// Replaces each `${count|text|separator}` with `count` copies of the text.
 fn expanded(line: &str) -> String {
     let mut out = String::new();
     let mut rest = line;

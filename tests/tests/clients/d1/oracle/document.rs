@@ -14,7 +14,7 @@ use super::corpus::{Group, Request};
 const SHOWN_MAX: usize = 160;
 /// The manual's summary of the differences.
 const MANUAL: &str = include_str!("../../../../../docs/reference/d1-differences.md");
-/// What a section's list is between.
+/// The code fences around a section's list.
 const FENCES: (&str, &str) = ("```text\n", "```\n");
 
 /// Differences, by reason.
@@ -28,18 +28,18 @@ pub(super) struct Found {
 #[derive(Default)]
 struct List {
     text: String,
-    /// Places that differ by rule, beyond the first.
+    /// The number of further differences that the same rule covers.
     more: usize,
 }
 
-/// The document.
+/// The file `differences.md`.
 pub(super) struct Document {
     path: PathBuf,
     text: String,
 }
 
 impl Found {
-    /// Sorts what differs in the answers to a request.
+    /// Records the differences between the responses to a request, grouped by reason.
     pub(super) fn note(&mut self, group: &Group, request: &Request, differences: Vec<Difference>) {
         let mut listed: BTreeMap<&str, Vec<Difference>> = BTreeMap::new();
         let mut unlisted = Vec::new();
@@ -96,7 +96,7 @@ impl Document {
         Self { path, text }
     }
 
-    /// Panics unless the document lists `found`, by reason, and nothing else. Writes it if asked to.
+    /// Panics unless the document lists `found`, by reason, and nothing else. Rewrites it under `TIDEMARK_BLESS`.
     pub(super) fn hold_against(&self, found: &Found) {
         let mut wrong = String::new();
         let mut written = String::new();

@@ -96,7 +96,7 @@ async fn file_that_is_mended_after_its_canary_reaches_no_other_database() {
     project.ok("db create staff").await;
     project.write("migrations/1_a.sql", "CREATE TABLE ran (a);");
     project.ok("migrations apply s*").await;
-    // An earlier release has migrated this one.
+    // Simulate a database that an earlier release migrated, without checksums.
     project.sql("DROP TABLE d1_migrations_sql_checksums").await;
     assert_says(
         &project.ok("migrations list s*").await,

@@ -129,7 +129,7 @@ async fn other_tools_versions_and_baselines_count(project: &Project<'_>) {
             .await;
         assert_eq!(ran.rows()[0]["a"], files[1]);
         if files[2] == "R__c.sql" {
-            // It changes, and returns to the text that Flyway ran.
+            // The repeatable migration changes, and then returns to the text that Flyway ran.
             for text in ["SELECT 1;", "INSERT INTO ran VALUES ('R__c.sql');"] {
                 project.write(&format!("tool{number}/R__c.sql"), text);
                 project.ok(&format!("migrations apply {flags}")).await;
@@ -292,7 +292,7 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     project.write_logging("summed", "V1__all V2__rows V3__new");
     project.sql("CREATE TABLE ran (a)").await;
     let flags = "--dir summed --table of_summed";
-    // Either record alone would let the other file run.
+    // Recording only one of the two files as applied would let the other run.
     for (file, other) in [("V1__all", "V2__rows"), ("V2__rows", "V1__all")] {
         let text = project
             .fails(&format!("migrations baseline --to {file} {flags}"))
@@ -510,7 +510,7 @@ async fn files_of_flyway_that_were_all_renamed_or_edited_are_in_doubt(project: &
             .contains("R__again.sql: its text has run")
     );
 
-    // Flyway was told to begin at a version whose file has a later number now.
+    // Flyway has a baseline at a version whose file has since been renumbered upwards.
     project.sql(
         "DROP TABLE own_history; CREATE TABLE flyway_schema_history (installed_rank, version, script, type); \
          INSERT INTO flyway_schema_history VALUES (1, '1', '<< Flyway Baseline >>', 'BASELINE')",

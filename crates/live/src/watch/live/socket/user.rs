@@ -1,7 +1,7 @@
-//! The socket of an end user. It watches names, and takes neither SQL nor streams of changes.
+//! The socket of an end user. It watches named statements, and takes neither SQL nor streams of changes.
 //!
-//! No task checks these tokens. The socket has a timer for the expiry, and checks its token and its database before each message.
-//! So nothing leaves after a key was withdrawn or the database suspended, and the socket ends by the next heartbeat.
+//! No background task rechecks users' tokens. The socket has a timer for the expiry, and checks its token and its database before
+//! each message. So nothing is sent after a key was withdrawn or the database suspended, and the socket ends by the next heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,10 +35,10 @@ use crate::watch::message::Message;
 use crate::watch::response::stay_open;
 use crate::watch::tokens::check_restrictions;
 
-/// About the processor time of a message, and of a signature. They count, so that a flood ends the socket.
+/// The approximate CPU time of a message and of a signature check. They are charged, so that flooding closes the socket.
 const MESSAGE_TIME: Duration = Duration::from_micros(50);
 const SIGNATURE_TIME: Duration = Duration::from_micros(200);
-/// The timer is set again after this time, because the clock may have been changed.
+/// The token's expiry is rechecked at least this often, because the wall clock may have changed.
 const TIMER_MAX: Duration = Duration::from_secs(3600);
 
 /// Opens the socket. A browser sends its token in the first message, and another node in the header.
@@ -54,7 +54,7 @@ pub(crate) async fn of_app(gateway: Shared, path: NamePath, request: Request) ->
         let upgrade = upgrade?;
         if !has_token {
             let permit = gateway.sockets.take(SUBSCRIBER_BYTES)?;
-            // The token will name the database. No source is sought before that.
+            // The database name stays empty until the token arrives. No source is searched for before then.
             let watches = Watches::new(&gateway, String::new(), ValueForm::Exact);
             let greeting = claims_if_asked(&app, &head);
             let response =
@@ -100,7 +100,7 @@ async fn with_token(
     failure::answer(gateway, caller, head, work).await
 }
 
-/// Returns the message that names the app's claims. A client that does not ask for it may not know its type.
+/// Returns the message that lists the app's claims, only on request: other clients may not support its type.
 fn claims_if_asked(app: &App, head: &Parts) -> Option<Bytes> {
     let is_asked = head.uri.query()?.split('&').any(|it| it == "claims=true");
     is_asked.then(|| format!(r#"{{"type":"claims","claims":{}}}"#, app.claims_json).into())
@@ -238,7 +238,7 @@ impl Connection {
         )
     }
 
-    /// Fails if the socket is an end user's who may no longer read.
+    /// Fails if the socket belongs to an end user who may no longer read.
     pub(super) fn check_user(&self) -> Result<(), Failure> {
         let (Some(user), gateway) = (self.credential.user(), &self.watches.search.gateway) else {
             return Ok(());
@@ -247,7 +247,7 @@ impl Connection {
         check_restrictions(gateway, &self.credential, &user.database)
     }
 
-    /// Removes from a message what an end user must not learn.
+    /// Redacts a message if the client is an end user.
     pub(super) fn for_client(&self, message: Message) -> Message {
         match message {
             Message::Error(id, failure) => Message::Error(id, self.failure_for_client(failure)),
