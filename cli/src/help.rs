@@ -86,7 +86,7 @@ fn overview(program: &Command) -> String {
     let (header, literal) = (styles.get_header(), styles.get_literal());
     let mut text = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
     for (heading, names) in COMMANDS {
-        let _ = writeln!(text, "{header}{heading}:{header:#}"); // A String takes everything.
+        let _ = writeln!(text, "{header}{heading}:{header:#}"); // Writing to a String cannot fail.
         for name in names.split(' ') {
             let about = program.find_subcommand(name).and_then(Command::get_about);
             let about = about.cloned().unwrap_or_default();

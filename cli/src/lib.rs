@@ -106,7 +106,7 @@ enum Command {
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
-    tidemark_net::choose_cryptography();
+    tidemark_net::install_crypto_provider();
     let parsed = CommandLine::from_arg_matches(&help::command().get_matches());
     let CommandLine { command } = parsed.unwrap_or_else(|error| error.exit());
     match run(command) {

@@ -18,7 +18,7 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(150);
 /// The indicators that are on the screen.
 static SHOWN: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 /// Set while an indicator made with `alone` exists, which hides any new ones.
-static HAS_ONLY_ONE: AtomicBool = AtomicBool::new(false);
+static HIDE_OTHERS: AtomicBool = AtomicBool::new(false);
 
 /// A progress indicator. Dropping it removes it from the screen.
 #[derive(Debug, derive_more::Deref)]
@@ -33,35 +33,35 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Starts an indicator for work of unknown size.
-    pub(crate) fn spinner(doing: impl AsRef<str>) -> Self {
-        Self::start("{spinner} {msg} {elapsed}", doing.as_ref(), None)
+    pub(crate) fn spinner(label: impl AsRef<str>) -> Self {
+        Self::start("{spinner} {msg} {elapsed}", label.as_ref(), None)
     }
 
     /// Starts an indicator that counts bytes.
-    pub(crate) fn bytes(doing: impl AsRef<str>, total: u64) -> Self {
+    pub(crate) fn bytes(label: impl AsRef<str>, total: u64) -> Self {
         let template = "{msg} {bar:30} {bytes}/{total_bytes}, {bytes_per_sec}";
-        Self::start(template, doing.as_ref(), Some(total))
+        Self::start(template, label.as_ref(), Some(total))
     }
 
     /// Starts an indicator that counts rows, databases or other items.
-    pub(crate) fn items(doing: impl AsRef<str>, total: u64) -> Self {
+    pub(crate) fn items(label: impl AsRef<str>, total: u64) -> Self {
         let template = "{msg} {bar:30} {pos}/{len}, {elapsed}";
-        Self::start(template, doing.as_ref(), Some(total))
+        Self::start(template, label.as_ref(), Some(total))
     }
 
     /// Hides the indicators that start while this one lasts.
     pub(crate) fn alone(mut self) -> Self {
-        HAS_ONLY_ONE.store(true, Ordering::Relaxed);
+        HIDE_OTHERS.store(true, Ordering::Relaxed);
         self.is_alone = true;
         self
     }
 
-    fn start(template: &str, doing: &str, total: Option<u64>) -> Self {
+    fn start(template: &str, label: &str, total: Option<u64>) -> Self {
         let style = ProgressStyle::with_template(template).expect("the templates are fixed");
         let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::hidden())
             .with_style(style)
-            .with_message(terminal::escape_line(doing));
-        let is_shown = !HAS_ONLY_ONE.load(Ordering::Relaxed) && std::io::stderr().is_terminal();
+            .with_message(terminal::escape_line(label));
+        let is_shown = !HIDE_OTHERS.load(Ordering::Relaxed) && std::io::stderr().is_terminal();
         let drawing = is_shown.then(|| draw(bar.clone()));
         Self {
             bar,
@@ -74,7 +74,7 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         if self.is_alone {
-            HAS_ONLY_ONE.store(false, Ordering::Relaxed);
+            HIDE_OTHERS.store(false, Ordering::Relaxed);
         }
         if let Some((stop, thread)) = self.drawing.take() {
             drop(stop);
@@ -102,8 +102,8 @@ fn draw(bar: ProgressBar) -> Option<(Sender<()>, JoinHandle<()>)> {
 }
 
 /// Shows a spinner while `work` runs.
-pub(crate) async fn during<T>(doing: impl AsRef<str>, work: impl Future<Output = T>) -> T {
-    let _progress = Progress::spinner(doing);
+pub(crate) async fn during<T>(label: impl AsRef<str>, work: impl Future<Output = T>) -> T {
+    let _progress = Progress::spinner(label);
     work.await
 }
 

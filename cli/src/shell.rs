@@ -33,14 +33,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use tidemark_convert::{has_lone_cr, line_end_warning, with_line_feeds};
-use tidemark_protocol::dump::{EndCheck, cut_off_warning};
+use tidemark_protocol::dump::{TruncationCheck, cut_off_warning};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use self::command::{Scope, is_dot_command};
+use self::command::{SessionMode, is_dot_command};
 use self::completion::SharedNames;
-use self::editor::{LineEditor, Typed, Wanted};
-use self::interpreter::{Flow, Form, Interpreter};
+use self::editor::{Input, InputKind, LineEditor};
+use self::interpreter::{Flow, Interpreter, OutputStyle};
 use self::mode::Mode;
 use self::whole_exports::WholeExports;
 use crate::access::hint;
@@ -70,7 +70,7 @@ pub(crate) struct Args {
 
     /// How fresh reads are: unconstrained, primary, none, or a bookmark to start from
     #[arg(long, value_name = "HOW", default_value = "unconstrained")]
-    session: Scope,
+    session: SessionMode,
 
     /// How long a request may take, retries included; .branch, .history, .preview and .restore may take longer
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
@@ -111,9 +111,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let commands = [sql, args.sql, args.commands].concat();
     let interactive = commands.is_empty() && io::stdin().is_terminal();
     let form = match (args.json, interactive) {
-        (true, _) => Form::Json,
-        (false, true) => Form::Interactive,
-        (false, false) => Form::Tables,
+        (true, _) => OutputStyle::Json,
+        (false, true) => OutputStyle::Interactive,
+        (false, false) => OutputStyle::Tables,
     };
     let (target, scope) = (args.target.clone(), args.session);
     let mut interpreter = Interpreter::new(target, args.deadline, form, scope)?;
@@ -130,7 +130,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         run_script(&mut interpreter, &commands).await
     };
     let outcome = match outcome {
-        Err(error) => Err(interpreter.give_up(error).await),
+        Err(error) => Err(interpreter.abort(error).await),
         Ok(()) => Ok(()),
     };
     match outcome {
@@ -146,7 +146,7 @@ async fn run_interactive(
     database: Option<&str>,
 ) -> anyhow::Result<()> {
     let mut out = terminal::stdout();
-    match timeout(GREETING_WAIT, interpreter.greet()).await {
+    match timeout(GREETING_WAIT, interpreter.describe_node()).await {
         Ok(Ok(who)) => writeln!(out, "{who}; .help tells what can be done here")?,
         Ok(Err(error)) => note!("the node does not tell its status: {error:#}"),
         Err(_) => note!("no node has answered in {GREETING_WAIT:?} yet"),
@@ -160,7 +160,7 @@ async fn run_interactive(
     loop {
         let (prompt, wanted) = (
             terminal::escape_line(&interpreter.prompt()),
-            interpreter.wanted(),
+            interpreter.input_kind(),
         );
         // Reading the terminal blocks, so it runs on another thread.
         let typed;
@@ -170,14 +170,14 @@ async fn run_interactive(
         })
         .await?;
         match typed.context("read the terminal")? {
-            Typed::Text(text) => match interpreter.submit(&text, &mut out).await {
+            Input::Text(text) => match interpreter.submit(&text, &mut out).await {
                 Ok(Flow::Continue) => {}
                 Ok(Flow::Quit) => return interpreter.end(&mut out).await,
                 Err(error) if is_broken_pipe(&error) => return Err(error),
                 Err(error) => print_error(&error),
             },
-            Typed::Dropped => interpreter.forget_question(),
-            Typed::End => return interpreter.end(&mut out).await,
+            Input::Cancelled => interpreter.cancel_prompt(),
+            Input::End => return interpreter.end(&mut out).await,
         }
     }
 }
@@ -200,7 +200,7 @@ async fn run_script(interpreter: &mut Interpreter, commands: &[String]) -> anyho
     }
     for command in commands {
         let command = &*with_line_feeds(command);
-        EndCheck::text(command)?;
+        TruncationCheck::text(command)?;
         line_end_warning(command).inspect(|warning| note!("{warning}"));
         if interpreter.submit(command, &mut out).await? == Flow::Quit {
             break;
@@ -249,7 +249,7 @@ async fn read_pipe(
             let mut lines = Cow::Borrowed(line);
             if has_lone_cr(line) {
                 // Check for a truncated export again: `WholeExports` saw these CR-separated lines as one.
-                EndCheck::text(line.trim_end())?;
+                TruncationCheck::text(line.trim_end())?;
                 // Include the earlier text when converting line endings, because it may have opened a string literal.
                 let all = format!("{text}{line}");
                 lines = with_line_feeds(&all)[text.len()..].to_owned().into();
@@ -287,7 +287,7 @@ async fn take_line(
     // A dot command has a line of its own, which may follow comments.
     let command = statement::skip_blank(text);
     let mut flow = Flow::Continue;
-    if interpreter.wanted() == Wanted::Line {
+    if interpreter.input_kind() == InputKind::Line {
         flow = interpreter.submit(text, out).await?;
     } else if is_dot_command(command) {
         flow = interpreter.submit(command, out).await?;

@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal as _, Write};
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;
-use tidemark_protocol::terminal::{reorders_text, steers_terminal};
+use tidemark_protocol::terminal::{needs_escaping, reorders_text};
 use tidemark_recovery::Output;
 
 use crate::progress;
@@ -126,7 +126,7 @@ impl<W: Write> Write for Escaping<W> {
         let mut text = String::with_capacity(input.len());
         for chunk in input.utf8_chunks() {
             push_escaped(&mut text, chunk.valid());
-            let _ = write!(text, "{}", chunk.invalid().escape_ascii()); // A String takes everything.
+            let _ = write!(text, "{}", chunk.invalid().escape_ascii()); // Writing to a String cannot fail.
         }
         self.out.write_all(text.as_bytes())?;
         Ok(bytes.len())
@@ -138,7 +138,7 @@ impl<W: Write> Write for Escaping<W> {
 }
 
 fn push_escaped(out: &mut String, mut text: &str) {
-    while let Some((at, control)) = text.match_indices(steers_terminal).next() {
+    while let Some((at, control)) = text.match_indices(needs_escaping).next() {
         if let Some(rest) = skip_harmless(&text[at..]) {
             out.push_str(&text[..text.len() - rest.len()]);
             text = rest;
@@ -165,17 +165,17 @@ fn skip_harmless(text: &str) -> Option<&str> {
 /// Bidirectional controls are escaped only if standard output is a terminal. A file should keep them.
 pub(crate) fn escape(text: &str) -> String {
     static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
-    spell_out(text, |it| {
+    escape_if(text, |it| {
         it.is_control() && it != '\n' || reorders_text(it) && *IS_TERMINAL
     })
 }
 
 /// Escapes all control characters, including bidirectional ones, for text that must stay on one line.
 pub(crate) fn escape_line(text: &str) -> String {
-    spell_out(text, |it| it.is_control() || reorders_text(it))
+    escape_if(text, |it| it.is_control() || reorders_text(it))
 }
 
-fn spell_out(text: &str, is_unsafe: impl Fn(char) -> bool) -> String {
+fn escape_if(text: &str, is_unsafe: impl Fn(char) -> bool) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         if is_unsafe(character) {

@@ -446,7 +446,7 @@ impl Client {
             deadline: self.deadline(),
             effect,
             session: None,
-            enough: usize::MAX,
+            prefix_bytes: usize::MAX,
         }
     }
 }

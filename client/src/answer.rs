@@ -166,7 +166,7 @@ pub struct Answers<R = RawResult> {
 impl Answers {
     /// The result of the last statement.
     pub(crate) fn into_last(mut self) -> Result<RawResult, Error> {
-        if self.is_forgotten() {
+        if self.lacks_results() {
             let request = self.request;
             let bookmark = self.bookmark.as_deref().unwrap_or("an unnamed state");
             return Err(Error::decode(format!(
@@ -180,7 +180,7 @@ impl Answers {
 
     /// Returns the metadata and bookmark of the last statement, and discards its rows.
     pub(crate) fn into_outcome(self) -> Result<Outcome, Error> {
-        if self.is_forgotten() {
+        if self.lacks_results() {
             return Ok(Outcome {
                 meta: Meta::default(),
                 bookmark: self.bookmark,
@@ -191,7 +191,7 @@ impl Answers {
     }
 
     /// Whether an earlier attempt took effect, but its results were not stored.
-    fn is_forgotten(&self) -> bool {
+    fn lacks_results(&self) -> bool {
         self.repeated && self.results.is_empty()
     }
 }

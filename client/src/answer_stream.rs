@@ -5,7 +5,7 @@
 //! 3. [`AnswerStream`] parses the JSON incrementally: the results, their rows, and the fields that follow.
 //!
 //! Trap: a node disconnects a client that stops reading, and a user may stay on one screen of output for long.
-//! So [`receive_rest`] buffers all the rest once the reader has been idle for [`SLOW`].
+//! So [`receive_rest`] buffers all the rest once the reader has been idle for [`READER_IDLE_MAX`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(crate) const BEGINNING_BYTES: usize = 64 << 10;
 /// The size of the read-ahead buffer.
 const AHEAD_BYTES: usize = 1 << 20;
 /// If the reader is idle this long, the rest of the response is buffered. Well below the node's timeout of 30 s.
-const SLOW: Duration = Duration::from_secs(5);
+const READER_IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// An answer whose rows are read while they arrive.
 ///
@@ -54,19 +54,19 @@ const SLOW: Duration = Duration::from_secs(5);
 /// Once the stream is returned, the statements have taken effect. A truncated response is an [`Error::Decode`].
 #[derive(Debug)]
 pub struct AnswerStream {
-    text: Text,
+    text: JsonReader,
     section: Section,
     /// The column names of the current result.
     columns: Vec<String>,
     meta: Meta,
     so_far: Answers<UnreadResult>,
     /// Set if the stream wraps an already parsed response. `text` is then unused.
-    whole: Option<Whole>,
+    whole: Option<ParsedAnswer>,
 }
 
 /// The unread part of an already parsed response.
 #[derive(Debug)]
-struct Whole {
+struct ParsedAnswer {
     /// The rows of the current result.
     rows: Vec<Vec<Value>>,
     results: std::vec::IntoIter<RawResult>,
@@ -86,7 +86,7 @@ impl From<Answers> for AnswerStream {
         };
         let (rows, results) = (Vec::new(), answers.results.into_iter());
         Self {
-            whole: Some(Whole { rows, results }),
+            whole: Some(ParsedAnswer { rows, results }),
             ..Self::new(so_far, Bytes::new(), None)
         }
     }
@@ -109,9 +109,9 @@ impl AnswerStream {
         rest: Option<Receiver<Result<Bytes, Error>>>,
     ) -> Self {
         Self {
-            text: Text {
-                here: beginning.into(),
-                looked_at: 0,
+            text: JsonReader {
+                buffer: beginning.into(),
+                scanned: 0,
                 scan: Scan::default(),
                 rest,
             },
@@ -240,7 +240,7 @@ impl AnswerStream {
                 if !rows.is_empty() {
                     break;
                 }
-                self.text.here.advance(1);
+                self.text.buffer.advance(1);
                 // Skip the remaining fields of `results`, then parse the rest of the statement's object.
                 while self.text.field().await?.is_some() {
                     self.text.value().await?;
@@ -280,17 +280,17 @@ fn no_result() -> Error {
 
 /// An incremental reader of JSON that arrives in arbitrary chunks.
 #[derive(Debug)]
-struct Text {
+struct JsonReader {
     /// Bytes received but not yet consumed.
-    here: BytesMut,
+    buffer: BytesMut,
     /// Bytes of the next value that were scanned without finding its end.
-    looked_at: usize,
+    scanned: usize,
     scan: Scan,
     /// The remaining chunks. `None` if the whole body arrived at the start.
     rest: Option<Receiver<Result<Bytes, Error>>>,
 }
 
-impl Text {
+impl JsonReader {
     /// Waits for more of the answer.
     async fn more(&mut self) -> Result<(), Error> {
         let piece = match &mut self.rest {
@@ -298,18 +298,18 @@ impl Text {
             None => None,
         };
         let piece = piece.ok_or_else(|| Error::decode("it ends too early"))?;
-        self.here.extend_from_slice(&piece?);
+        self.buffer.extend_from_slice(&piece?);
         Ok(())
     }
 
     /// Skips separators, and peeks at the first byte of the next value or closing bracket, if it has arrived.
     fn next(&mut self) -> Option<u8> {
         let is_between = |byte: &&u8| matches!(byte, b',' | b':') || byte.is_ascii_whitespace();
-        if self.looked_at == 0 {
-            let between = self.here.iter().take_while(is_between).count();
-            self.here.advance(between);
+        if self.scanned == 0 {
+            let between = self.buffer.iter().take_while(is_between).count();
+            self.buffer.advance(between);
         }
-        self.here.first().copied()
+        self.buffer.first().copied()
     }
 
     async fn first(&mut self) -> Result<u8, Error> {
@@ -323,13 +323,13 @@ impl Text {
 
     /// Takes the next value, if it has arrived completely.
     fn whole(&mut self) -> Option<Bytes> {
-        let end = self.scan.end(&self.here[self.looked_at..]);
+        let end = self.scan.end(&self.buffer[self.scanned..]);
         let Some(end) = end else {
-            self.looked_at = self.here.len();
+            self.scanned = self.buffer.len();
             return None;
         };
-        let value = self.here.split_to(self.looked_at + end);
-        (self.looked_at, self.scan) = (0, Scan::default());
+        let value = self.buffer.split_to(self.scanned + end);
+        (self.scanned, self.scan) = (0, Scan::default());
         Some(value.freeze())
     }
 
@@ -352,14 +352,14 @@ impl Text {
                 "found '{found}', expected '{bracket}'"
             )));
         }
-        self.here.advance(1);
+        self.buffer.advance(1);
         Ok(())
     }
 
     /// Consumes a closing bracket if one is next. Returns whether it did.
     async fn closes(&mut self) -> Result<bool, Error> {
         let closes = matches!(self.first().await?, b']' | b'}');
-        self.here.advance(usize::from(closes));
+        self.buffer.advance(usize::from(closes));
         Ok(closes)
     }
 
@@ -425,11 +425,11 @@ pub(crate) fn receive_rest(
     wait: Duration,
 ) -> Receiver<Result<Bytes, Error>> {
     let (to, from) = channel(1);
-    tokio::spawn(carry_to(to, response, left, wait));
+    tokio::spawn(read_ahead(to, response, left, wait));
     from
 }
 
-async fn carry_to(
+async fn read_ahead(
     to: Sender<Result<Bytes, Error>>,
     mut response: AnswerBody,
     mut left: usize,
@@ -467,7 +467,7 @@ async fn carry_to(
                 left -= length;
                 held.push_back(piece.map_err(Error::decode));
             }
-            () = sleep(SLOW), if !takes && !has_ended => is_slow = true,
+            () = sleep(READER_IDLE_MAX), if !takes && !has_ended => is_slow = true,
             // The reader is gone.
             () = to.closed() => return,
         }

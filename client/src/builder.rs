@@ -32,7 +32,7 @@ pub const ANSWER_BYTES_MAX_DEFAULT: usize = 128 << 20;
 /// The time between two rounds of discovery, for a client that asks the nearest node.
 pub const LOOK_EVERY_DEFAULT: Duration = Duration::from_secs(10);
 /// The minimum discovery interval. A shorter one would overload the nodes.
-const LOOK_EVERY_MIN: Duration = Duration::from_millis(100);
+const DISCOVERY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The idle timeout of pooled connections, shorter than a server's or load balancer's is likely to be.
 const POOL_IDLE: Duration = Duration::from_secs(30);
 
@@ -242,9 +242,9 @@ impl ClientBuilder {
                 self.backoff_min, self.backoff_max
             ));
         }
-        if self.look_every < LOOK_EVERY_MIN {
+        if self.look_every < DISCOVERY_INTERVAL_MIN {
             faults.push(format!(
-                "a look at the cluster every {:?} is less than {LOOK_EVERY_MIN:?} apart",
+                "a look at the cluster every {:?} is less than {DISCOVERY_INTERVAL_MIN:?} apart",
                 self.look_every
             ));
         }
@@ -271,11 +271,11 @@ impl ClientBuilder {
         #[cfg(feature = "tls")]
         let http = {
             let need = if nodes.iter().any(|url| url.starts_with("https:")) {
-                tls::Need::Sure
+                tls::SystemRoots::Required
             } else if self.nearest || route == Route::ToNode {
-                tls::Need::Perhaps
+                tls::SystemRoots::Optional
             } else {
-                tls::Need::None
+                tls::SystemRoots::None
             };
             tls::build(http, self.root_certificates.as_deref(), need)?
         };

@@ -23,7 +23,7 @@ use tidemark_protocol::{Bookmark, Failure, with_causes};
 use tokio::time::timeout;
 
 use crate::error::Error;
-use crate::reconnect::{self, Break, Connected, Reconnect, SILENCE_MAX};
+use crate::reconnect::{self, Connected, Disconnect, Reconnect, SILENCE_MAX};
 use crate::row;
 use crate::target::Target;
 use crate::transport::{Call, Effect};
@@ -213,9 +213,9 @@ impl Reader {
                 continue;
             };
             let line = lines.next(self.target.client().answer_bytes_max()).await;
-            match line.and_then(|line| parse(&line).map_err(Break::unreadable)) {
+            match line.and_then(|line| parse(&line).map_err(Disconnect::unreadable)) {
                 Ok(message) => {
-                    if let Some(event) = self.take(message)? {
+                    if let Some(event) = self.on_message(message)? {
                         self.has_begun = true;
                         return Ok(Some(event));
                     }
@@ -226,7 +226,7 @@ impl Reader {
         Ok(None)
     }
 
-    fn take<C>(&mut self, message: Message<C>) -> Result<Option<ChangeEvent<C>>, Error> {
+    fn on_message<C>(&mut self, message: Message<C>) -> Result<Option<ChangeEvent<C>>, Error> {
         Ok(match message {
             Message::Changes(event) => {
                 let before = std::mem::replace(&mut self.request.since, event.cursor.into());
@@ -249,13 +249,13 @@ impl Reader {
             }
             // Return no item before a cursor is known: `Since::Now` would resolve later, and skip changes.
             Message::Stale { message } if self.request.since == Since::Now => {
-                self.disconnect(Break::stale(&message))?;
+                self.disconnect(Disconnect::stale(&message))?;
                 None
             }
             Message::Stale { message } => {
                 let is_news = self.reconnect.record_stale() || !self.has_begun;
                 if self.reconnect.has_other_node() {
-                    self.disconnect(Break::stale(&message))?;
+                    self.disconnect(Disconnect::stale(&message))?;
                 }
                 is_news.then_some(ChangeEvent::Stale(message))
             }
@@ -264,14 +264,14 @@ impl Reader {
                 (self.request.since != cursor.into()).then_some(ChangeEvent::Heartbeat(cursor))
             }
             Message::Error(error) => {
-                self.disconnect(Break::Failed(reconnect::error_of(error)))?;
+                self.disconnect(Disconnect::Failed(reconnect::error_of(error)))?;
                 None
             }
             Message::Unknown => None,
         })
     }
 
-    fn disconnect(&mut self, broken: Break) -> Result<(), Error> {
+    fn disconnect(&mut self, broken: Disconnect) -> Result<(), Error> {
         self.lines = None;
         self.reconnect.record_break(broken)
     }
@@ -336,23 +336,23 @@ impl Lines {
         Ok(Self { response, arrived })
     }
 
-    async fn next(&mut self, bytes_max: usize) -> Result<BytesMut, Break> {
+    async fn next(&mut self, bytes_max: usize) -> Result<BytesMut, Disconnect> {
         let mut length = 0;
         loop {
             let end = self.arrived[length..].iter().position(|it| *it == b'\n');
             length = end.map_or(self.arrived.len(), |end| length + end + 1);
             if length > bytes_max {
                 let reason = format!("a message exceeds the client's limit of {bytes_max} bytes");
-                return Err(Break::unreadable(reason));
+                return Err(Disconnect::unreadable(reason));
             }
             if end.is_some() {
                 return Ok(self.arrived.split_to(length));
             }
             match timeout(SILENCE_MAX, self.response.chunk()).await {
                 Ok(Ok(Some(chunk))) => self.arrived.extend_from_slice(&chunk),
-                Ok(Ok(None)) => return Err(Break::closed()),
-                Ok(Err(error)) => return Err(Break::Cut(with_causes(&error.without_url()))),
-                Err(_) => return Err(Break::silence()),
+                Ok(Ok(None)) => return Err(Disconnect::closed()),
+                Ok(Err(error)) => return Err(Disconnect::Cut(with_causes(&error.without_url()))),
+                Err(_) => return Err(Disconnect::silence()),
             }
         }
     }

@@ -162,10 +162,10 @@ impl Connection {
             let error = answer.progress.error.as_ref();
             error.is_some_and(Error::may_have_happened)
         };
-        let mut best = self.ask(request, &body, count, &mut tries).await?;
+        let mut best = self.send_batch(request, &body, count, &mut tries).await?;
         while is_in_doubt(&best) && Instant::now() + RETRY_PAUSE < until {
             sleep(RETRY_PAUSE).await;
-            let asking = self.ask(request, &body, count, &mut tries);
+            let asking = self.send_batch(request, &body, count, &mut tries);
             let Ok(Ok(again)) = tokio::time::timeout_at(until, asking).await else {
                 break;
             };
@@ -186,7 +186,7 @@ impl Connection {
         Ok(best)
     }
 
-    async fn ask(
+    async fn send_batch(
         &self,
         request: RequestId,
         body: &Bytes,

@@ -83,10 +83,10 @@ impl Client {
             match timeout(MAP_WAIT, self.map(&node)).await {
                 Ok(Some(map)) => {
                     let plain = nearest.plain;
-                    let news = nearest
+                    let has_new = nearest
                         .selection()
                         .apply_map(&map, |url| advertised_url(url, plain));
-                    if news {
+                    if has_new {
                         self.probe_some(nearest).await;
                     }
                 }

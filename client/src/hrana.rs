@@ -70,12 +70,12 @@ pub(crate) struct Stream<R> {
 
 #[derive(Deserialize)]
 pub(crate) struct Outcome<R> {
-    pub(crate) response: Option<Answered<R>>,
+    pub(crate) response: Option<StreamResponse<R>>,
     pub(crate) error: Option<Refusal>,
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Answered<R> {
+pub(crate) struct StreamResponse<R> {
     pub(crate) result: Option<R>,
     pub(crate) is_autocommit: Option<bool>,
 }
@@ -154,7 +154,7 @@ impl Refusal {
 #[derive(Deserialize)]
 pub(crate) struct TypedResult {
     cols: Vec<Column>,
-    rows: Vec<Vec<Typed>>,
+    rows: Vec<Vec<TypedValue>>,
     affected_row_count: i64,
     last_insert_rowid: Option<String>,
     #[serde(default)]
@@ -173,7 +173,7 @@ struct Column {
 }
 
 #[derive(Deserialize)]
-struct Typed {
+struct TypedValue {
     r#type: String,
     /// Raw JSON, because infinity is written as a number too large for most parsers.
     value: Option<Box<RawValue>>,
@@ -183,7 +183,7 @@ struct Typed {
 impl TypedResult {
     pub(crate) fn into_raw(self, bookmark: Option<String>) -> Result<RawResult, Error> {
         let rows = self.rows.into_iter();
-        let rows = rows.map(|row| row.into_iter().map(Typed::into_value).collect());
+        let rows = rows.map(|row| row.into_iter().map(TypedValue::into_value).collect());
         let rowid = self.last_insert_rowid.and_then(|rowid| rowid.parse().ok());
         Ok(RawResult {
             columns: self
@@ -207,7 +207,7 @@ impl TypedResult {
     }
 }
 
-impl Typed {
+impl TypedValue {
     fn into_value(self) -> Result<Value, Error> {
         let raw = self.value.as_deref().map_or("", RawValue::get);
         let unreadable = |reason: String| Error::decode(format!("{} {raw}: {reason}", self.r#type));

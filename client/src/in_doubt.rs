@@ -20,7 +20,7 @@ const COUNT_MAX: usize = 100_000;
 
 /// A reading of both clocks.
 #[derive(Clone, Copy)]
-struct Reading {
+struct ClockReading {
     monotonic: Instant,
     unix_ms: u64,
 }
@@ -29,7 +29,7 @@ struct Reading {
 #[derive(Clone, Copy)]
 struct Age {
     age: Duration,
-    measured: Reading,
+    measured: ClockReading,
     /// How far a node's clock was ahead of ours.
     node_ahead_ms: u64,
 }
@@ -56,8 +56,8 @@ impl InDoubt {
         }
     }
 
-    fn now(&self) -> Reading {
-        Reading {
+    fn now(&self) -> ClockReading {
+        ClockReading {
             monotonic: Instant::now(),
             unix_ms: self.clock.unix_ms(),
         }

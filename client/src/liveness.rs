@@ -30,8 +30,8 @@ impl Client {
         loop {
             sleep(silence).await;
             // Any answer proves that the node is alive, so no token is needed.
-            let question = self.http().get(format!("{node}/health")).timeout(wait);
-            if question.send().await.is_err_and(|error| is_silence(&error)) {
+            let check = self.http().get(format!("{node}/health")).timeout(wait);
+            if check.send().await.is_err_and(|error| is_silence(&error)) {
                 return;
             }
         }

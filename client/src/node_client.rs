@@ -20,7 +20,7 @@ use tidemark_protocol::usage::{USAGE_PATH, UsageOfDay};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::transport::leaves_doubt;
+use crate::transport::is_outcome_unknown;
 
 const REVOKED_PATH: &str = "/tidemark/v1/tokens/revoked";
 
@@ -79,7 +79,7 @@ impl NodeError {
             Self::Unanswered(cause) => !cause
                 .downcast_ref::<reqwest::Error>()
                 .is_some_and(|error| error.is_connect() || error.is_builder()),
-            Self::Rejected(answer) => leaves_doubt(answer.status, &answer.headers),
+            Self::Rejected(answer) => is_outcome_unknown(answer.status, &answer.headers),
             Self::Broken(_) | Self::Malformed(_) => true,
         }
     }

@@ -35,18 +35,18 @@ const PROBES_MAX: usize = 8;
 const NEAREST_PROBED: usize = 3;
 /// A new round-trip sample has weight 1/3 in the moving average, so a slower route shows after about three rounds.
 const SMOOTHING: u32 = 3;
-/// The client switches only to a node whose round trip is shorter both by 1/`NEARER_PART` and by `NEARER_BY`.
-const NEARER_PART: u32 = 5;
+/// The client switches only to a node whose round trip is shorter both by 1/`NEARER_DIVISOR` and by `NEARER_BY`.
+const NEARER_DIVISOR: u32 = 5;
 const NEARER_BY: Duration = Duration::from_millis(1);
 /// The maximum number of per-database penalties on one node.
 const DATABASES_AVOIDED_MAX: usize = 256;
 /// Discovery rounds between two fetches of the cluster map. While the map lacks a known node, every round fetches it.
 const ROUNDS_PER_MAP: u32 = 6;
 /// A failed node is avoided for the discovery interval divided by this. The time doubles up to `PENALTY_MAX_ROUNDS` intervals.
-const FIRST_PENALTY_PART: u32 = 10;
+const FIRST_PENALTY_DIVISOR: u32 = 10;
 const PENALTY_MAX_ROUNDS: u32 = 6;
 /// The minimum gap between discovery rounds is the usual interval divided by this.
-const CLOSEST_ROUNDS_PART: u32 = 20;
+const ROUND_GAP_DIVISOR: u32 = 20;
 
 /// The base URL of a node.
 pub(crate) type NodeUrl = Arc<str>;
@@ -109,7 +109,7 @@ impl Penalty {
         if let Some(end) = self.end(now) {
             return end;
         }
-        let doubled = (every / FIRST_PENALTY_PART)
+        let doubled = (every / FIRST_PENALTY_DIVISOR)
             .saturating_mul(1_u32.checked_shl(self.failures).unwrap_or(u32::MAX));
         let time = jittered(doubled.min(every * PENALTY_MAX_ROUNDS), jitter);
         self.failures += 1;
@@ -280,7 +280,7 @@ impl NodeSelection {
         let due = self.round_due.is_none_or(|due| due <= now);
         let close = self
             .round_began
-            .is_some_and(|round_began| now < round_began + self.every / CLOSEST_ROUNDS_PART);
+            .is_some_and(|round_began| now < round_began + self.every / ROUND_GAP_DIVISOR);
         let begins = due && !close;
         if begins {
             self.begin_round(now);
@@ -335,7 +335,7 @@ impl NodeSelection {
         self.cluster = map.cluster.or(self.cluster);
         self.has_cells = map.cells.len() > 1;
         self.rounds_until_map = ROUNDS_PER_MAP;
-        let mut news = false;
+        let mut has_new = false;
         for known in map.nodes.iter().take(CANDIDATES_MAX) {
             let Some(url) = known.url.as_deref().and_then(&url_of) else {
                 continue;
@@ -352,14 +352,14 @@ impl NodeSelection {
                         continue;
                     }
                     self.candidates.push(Candidate::new(url, false));
-                    news = true;
+                    has_new = true;
                     self.candidates.last_mut().expect("just pushed")
                 }
             };
             if !candidate.given && candidate.node.is_some_and(|was| was != known.node) {
                 // Another node has taken the address over.
                 *candidate = Candidate::new(Arc::clone(&candidate.url), false);
-                news = true;
+                has_new = true;
             }
             candidate.node = Some(known.node);
             candidate.region = Some(known.region.clone());
@@ -368,12 +368,12 @@ impl NodeSelection {
         // Only the leader's map lists all nodes.
         if map.complete {
             for candidate in &mut self.candidates {
-                let is_it = |node: NodeId| map.nodes.iter().any(|known| known.node == node);
-                candidate.listed = candidate.node.is_none_or(is_it);
+                let is_match = |node: NodeId| map.nodes.iter().any(|known| known.node == node);
+                candidate.listed = candidate.node.is_none_or(is_match);
             }
         }
         self.leave_unverified();
-        news
+        has_new
     }
 
     /// Returns to the first given node if the current address is no longer verified.
@@ -414,15 +414,15 @@ impl NodeSelection {
         let Some(candidate) = self.candidate(url) else {
             return;
         };
-        let is_it = |seen: &ProbeResult| {
+        let is_match = |seen: &ProbeResult| {
             candidate.given
                 || (seen.node == candidate.node && cluster.is_some() && seen.cluster == cluster)
         };
         let seen = match result {
-            Some(seen) if is_it(&seen) => seen,
-            stranger => {
+            Some(seen) if is_match(&seen) => seen,
+            mismatch => {
                 candidate.answers = false;
-                if stranger.is_some() {
+                if mismatch.is_some() {
                     candidate.round_trip = None;
                     self.leave_unverified();
                 }
@@ -459,7 +459,7 @@ impl NodeSelection {
         let near = found.round_trip.unwrap_or(Duration::MAX);
         if !held.is_fit(now)
             || (self.has_cells && found.is_replica() && !held.is_replica())
-            || (near.saturating_add(NEARER_BY) <= far && near <= far - far / NEARER_PART)
+            || (near.saturating_add(NEARER_BY) <= far && near <= far - far / NEARER_DIVISOR)
         {
             self.current = best;
         }
@@ -477,7 +477,7 @@ impl NodeSelection {
             return Some(nearest);
         };
         // Half the margin for switching away from the replica, so that the selection does not flap.
-        let as_near = near + NEARER_BY.max(near / NEARER_PART) / 2;
+        let as_near = near + NEARER_BY.max(near / NEARER_DIVISOR) / 2;
         let replicas = known.filter(|at| {
             let other = &self.candidates[*at];
             other.is_replica()

@@ -28,14 +28,14 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(40);
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a connection has ended, or was not made.
-pub(crate) enum Break {
+pub(crate) enum Disconnect {
     /// The node is silent, or the connection broke.
     Cut(String),
     /// The node answered with a failure, or with something that cannot be read.
     Failed(Error),
 }
 
-impl Break {
+impl Disconnect {
     pub(crate) fn silence() -> Self {
         Self::Cut(format!("nothing came for {SILENCE_MAX:?}"))
     }
@@ -65,7 +65,7 @@ pub(crate) struct Reconnect {
     target: Target,
     /// The node of the current attempt or connection.
     node: NodeUrl,
-    attempt: Option<BoxFuture<'static, Result<Response, Break>>>,
+    attempt: Option<BoxFuture<'static, Result<Response, Disconnect>>>,
     /// When the present connection got its first message.
     working_since: Option<Instant>,
     outage: Option<Outage>,
@@ -158,15 +158,15 @@ impl Reconnect {
     }
 
     /// Records the end of a try or a connection. Fails if no further try is to be made.
-    pub(crate) fn record_break(&mut self, broken: Break) -> Result<(), Error> {
+    pub(crate) fn record_break(&mut self, broken: Disconnect) -> Result<(), Error> {
         let (client, node) = (self.target.client(), &self.node);
         let (error, fault) = match broken {
-            Break::Cut(reason) => {
+            Disconnect::Cut(reason) => {
                 let error = Error::failed(FailureKind::Unavailable, format!("{node}: {reason}"));
                 (error, Fault::Silent)
             }
-            Break::Failed(error) if !is_temporary(&error) => return Err(error),
-            Break::Failed(error) => (error, Fault::Refused(self.target.database())),
+            Disconnect::Failed(error) if !is_temporary(&error) => return Err(error),
+            Disconnect::Failed(error) => (error, Fault::Refused(self.target.database())),
         };
         client.nodes().record_failure(node, fault, client.jitter());
         let worked = self.working_since.take().map(|since| since.elapsed());
@@ -202,7 +202,7 @@ async fn attempt(
     node: NodeUrl,
     call: Call,
     pause: Duration,
-) -> Result<Response, Break> {
+) -> Result<Response, Disconnect> {
     sleep(pause).await;
     let request = client.http().get(format!("{node}{}", call.path));
     let mut request = request.headers(call.headers.clone());
@@ -211,19 +211,19 @@ async fn attempt(
     }
     let exchange = async {
         let sent = request.send().await;
-        let response = sent.map_err(|error| Break::Cut(with_causes(&error.without_url())))?;
+        let response = sent.map_err(|error| Disconnect::Cut(with_causes(&error.without_url())))?;
         let status = response.status();
         if matches!(status, StatusCode::OK | StatusCode::SWITCHING_PROTOCOLS) {
             return Ok(response);
         }
         let headers = response.headers().clone();
         let body = client.read(response).await.unwrap_or_default();
-        Err(Break::Failed(failure(&call, status, &headers, &body)))
+        Err(Disconnect::Failed(failure(&call, status, &headers, &body)))
     };
     tokio::select! {
         outcome = exchange => outcome,
-        () = client.until_dead(&node) => Err(Break::Cut("the node gives no sign of life".to_owned())),
-        () = sleep(SILENCE_MAX) => Err(Break::silence()),
+        () = client.until_dead(&node) => Err(Disconnect::Cut("the node gives no sign of life".to_owned())),
+        () = sleep(SILENCE_MAX) => Err(Disconnect::silence()),
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn from_row<T: DeserializeOwned>(
 
 /// Reads one value as a `T`.
 pub(crate) fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, RowError> {
-    T::deserialize(Cell(value))
+    T::deserialize(Field(value))
 }
 
 struct Row<'a> {
@@ -67,9 +67,9 @@ struct Row<'a> {
 
 impl Row<'_> {
     /// The only column.
-    fn only(mut self) -> Result<Cell, RowError> {
+    fn only(mut self) -> Result<Field, RowError> {
         match (self.values.pop(), self.values.len()) {
-            (Some(value), 0) => Ok(Cell(value)),
+            (Some(value), 0) => Ok(Field(value)),
             _ => Err(RowError(format!(
                 "row has {} columns, expected 1: want a struct, map or tuple for several",
                 self.columns.len()
@@ -118,7 +118,7 @@ impl<'de> Deserializer<'de> for Row<'_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, RowError> {
-        visitor.visit_seq(ByPlace {
+        visitor.visit_seq(ByPosition {
             columns: self.columns,
             values: self.values.into_iter().enumerate(),
         })
@@ -216,17 +216,17 @@ impl<'de> MapAccess<'de> for ByName<'_> {
             .next
             .take()
             .ok_or_else(|| RowError::custom("value asked for before its key"))?;
-        seed.deserialize(Cell(value))
+        seed.deserialize(Field(value))
             .map_err(|error| error.in_column(&self.columns[index]))
     }
 }
 
-struct ByPlace<'a> {
+struct ByPosition<'a> {
     columns: &'a [String],
     values: Values,
 }
 
-impl<'de> SeqAccess<'de> for ByPlace<'_> {
+impl<'de> SeqAccess<'de> for ByPosition<'_> {
     type Error = RowError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(
@@ -236,7 +236,7 @@ impl<'de> SeqAccess<'de> for ByPlace<'_> {
         let Some((index, value)) = self.values.next() else {
             return Ok(None);
         };
-        seed.deserialize(Cell(value))
+        seed.deserialize(Field(value))
             .map(Some)
             .map_err(|error| error.in_column(&self.columns[index]))
     }
@@ -253,13 +253,13 @@ fn float_holds(value: i64) -> bool {
 }
 
 /// A deserializer for one column value.
-struct Cell(Value);
+struct Field(Value);
 
 /// The name and variants that the derived `Deserialize` of [`Value`] passes. They identify it as the target type.
 const VALUE_NAME: &str = "Value";
 const VALUE_VARIANTS: &[&str] = &["Null", "Integer", "Real", "Text", "Blob"];
 
-impl Cell {
+impl Field {
     fn unexpected(&self) -> Unexpected<'_> {
         match &self.0 {
             Value::Null => Unexpected::Other("NULL"),
@@ -271,7 +271,7 @@ impl Cell {
     }
 }
 
-impl<'de> Deserializer<'de> for Cell {
+impl<'de> Deserializer<'de> for Field {
     type Error = RowError;
 
     forward_to_deserialize_any! {
@@ -394,7 +394,7 @@ impl<'de> Deserializer<'de> for Cell {
 }
 
 /// Deserializes a column value into the [`Value`] enum itself.
-struct WholeValue(Cell);
+struct WholeValue(Field);
 
 impl<'de> EnumAccess<'de> for WholeValue {
     type Error = RowError;

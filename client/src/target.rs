@@ -75,7 +75,7 @@ impl Target {
         statements: &[Statement],
         options: &Options,
     ) -> Result<Answers, Error> {
-        let (request, reply) = self.ask(statements, options, usize::MAX).await?;
+        let (request, reply) = self.send(statements, options, usize::MAX).await?;
         let bookmark = reply.bookmark().map(str::to_owned);
         let results = reply
             .result::<Vec<StatementResult>>()?
@@ -91,7 +91,7 @@ impl Target {
         statements: &[Statement],
         options: &Options,
     ) -> Result<Answers<UnreadResult>, Error> {
-        let (request, reply) = self.ask(statements, options, usize::MAX).await?;
+        let (request, reply) = self.send(statements, options, usize::MAX).await?;
         let results = UnreadResult::all(reply.body(), reply.bookmark())?;
         Ok(answers(request, &reply, results))
     }
@@ -102,7 +102,7 @@ impl Target {
         statements: &[Statement],
         options: &Options,
     ) -> Result<AnswerStream, Error> {
-        let (request, mut reply) = self.ask(statements, options, BEGINNING_BYTES).await?;
+        let (request, mut reply) = self.send(statements, options, BEGINNING_BYTES).await?;
         let rest = reply.rest.take().map(|rest| {
             let left = self.client.answer_bytes_max() - reply.body().len();
             let wait = options.deadline.unwrap_or_else(|| self.client.deadline());
@@ -112,11 +112,11 @@ impl Target {
         Ok(AnswerStream::new(so_far, reply.body().clone(), rest))
     }
 
-    async fn ask(
+    async fn send(
         &self,
         statements: &[Statement],
         options: &Options,
-        enough: usize,
+        prefix_bytes: usize,
     ) -> Result<(RequestId, Reply), Error> {
         let deadline = options.deadline.unwrap_or_else(|| self.client.deadline());
         check_deadline(deadline)?;
@@ -132,7 +132,7 @@ impl Target {
             // Only SQLite can tell a read from a write, so every request may be a write.
             effect: Effect::Possible,
             session: self.session.clone(),
-            enough,
+            prefix_bytes,
         };
         let reply = self.client.call(&call).await.inspect_err(|error| {
             tracing::debug!(request = %call.request, %error, "request failed");
@@ -159,7 +159,7 @@ impl Target {
             deadline: self.client.deadline(),
             effect: Effect::Possible,
             session: self.session.clone(),
-            enough: usize::MAX,
+            prefix_bytes: usize::MAX,
         })
     }
 
@@ -184,8 +184,8 @@ impl Target {
             headers.insert(ON_MISS, HeaderValue::from_static(rule));
         }
         if options.freshness != Freshness::Any {
-            let wish = options.freshness.to_string();
-            headers.insert(READ, HeaderValue::try_from(wish).expect("plain ASCII"));
+            let mode = options.freshness.to_string();
+            headers.insert(READ, HeaderValue::try_from(mode).expect("plain ASCII"));
         }
         Ok(headers)
     }
@@ -220,14 +220,14 @@ fn text(headers: &HeaderMap, name: &str) -> Option<String> {
 
 fn body(statements: &[Statement]) -> Result<Bytes, Error> {
     #[derive(Serialize)]
-    struct Several<'a> {
-        batch: Vec<One<'a>>,
+    struct BatchBody<'a> {
+        batch: Vec<StatementBody<'a>>,
     }
 
     let json = match statements {
-        [statement] => serde_json::to_vec(&One::from(statement)),
-        several => serde_json::to_vec(&Several {
-            batch: several.iter().map(One::from).collect(),
+        [statement] => serde_json::to_vec(&StatementBody::from(statement)),
+        several => serde_json::to_vec(&BatchBody {
+            batch: several.iter().map(StatementBody::from).collect(),
         }),
     };
     json.map(Bytes::from)
@@ -235,13 +235,13 @@ fn body(statements: &[Statement]) -> Result<Bytes, Error> {
 }
 
 #[derive(Serialize)]
-struct One<'a> {
+struct StatementBody<'a> {
     sql: &'a str,
     #[serde(skip_serializing_if = "no_params", serialize_with = "exact")]
     params: &'a [Value],
 }
 
-impl<'a> From<&'a Statement> for One<'a> {
+impl<'a> From<&'a Statement> for StatementBody<'a> {
     fn from(statement: &'a Statement) -> Self {
         Self {
             sql: &statement.sql,

@@ -22,7 +22,7 @@ pub struct Restored {
 }
 
 #[derive(Deserialize)]
-struct Named {
+struct BookmarkBody {
     bookmark: Bookmark,
 }
 
@@ -30,7 +30,7 @@ impl Client {
     /// Returns the bookmark of the newest acknowledged state of a database.
     pub async fn current_bookmark(&self, name_or_uuid: &str) -> Result<Bookmark, Error> {
         let call = self.time_travel(name_or_uuid, "bookmark")?;
-        let Named { bookmark } = self.call(&call).await?.result()?;
+        let BookmarkBody { bookmark } = self.call(&call).await?.result()?;
         Ok(bookmark)
     }
 
@@ -54,7 +54,7 @@ impl Client {
             return Ok(bookmark);
         }
         let call = self.time_travel(name_or_uuid, &format!("bookmark?{}", parameter(moment)))?;
-        let Named { bookmark } = self.call(&call).await?.result()?;
+        let BookmarkBody { bookmark } = self.call(&call).await?.result()?;
         Ok(bookmark)
     }
 

@@ -9,11 +9,11 @@ use crate::error::Error;
 
 /// Whether a client without root certificates of its own needs those of the system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Need {
+pub(crate) enum SystemRoots {
     /// The client is configured with `https://` URLs.
-    Sure,
+    Required,
     /// The client may discover `https://` URLs.
-    Perhaps,
+    Optional,
     /// The client uses only plain HTTP.
     None,
 }
@@ -23,9 +23,9 @@ pub(crate) enum Need {
 pub(crate) fn build(
     http: impl Fn() -> ClientBuilder,
     roots: Option<&[u8]>,
-    need: Need,
+    need: SystemRoots,
 ) -> Result<Client, Error> {
-    choose_cryptography();
+    install_crypto_provider();
     let without = || http().tls_certs_only([]).build();
     let built = match (roots, need) {
         (Some(pem), _) => {
@@ -42,15 +42,15 @@ pub(crate) fn build(
             }
             http().tls_certs_only(roots).build()
         }
-        (None, Need::Sure) => http().build(),
-        (None, Need::Perhaps) => http().build().or_else(|_| without()),
-        (None, Need::None) => without(),
+        (None, SystemRoots::Required) => http().build(),
+        (None, SystemRoots::Optional) => http().build().or_else(|_| without()),
+        (None, SystemRoots::None) => without(),
     };
     built.map_err(|error| Error::config(format!("set up HTTP: {}", with_causes(&error))))
 }
 
 /// Installs the process-wide crypto provider that reqwest needs, unless one is installed already.
-fn choose_cryptography() {
+fn install_crypto_provider() {
     if CryptoProvider::get_default().is_none() {
         // An error only means that another thread installed a provider first.
         let _ = default_provider().install_default();

@@ -8,7 +8,7 @@ use tidemark_protocol::{Statement, Value};
 
 use crate::answer::RawResult;
 use crate::error::Error;
-use crate::hrana::{self, Answered, Outcome, Refusal, Stream, TypedResult};
+use crate::hrana::{self, Outcome, Refusal, Stream, StreamResponse, TypedResult};
 use crate::target::Target;
 
 /// A transaction that stays open between requests: its reads stay valid until it ends.
@@ -50,7 +50,7 @@ impl Transaction {
             baton: None,
             has_ended: false,
         };
-        transaction.ask(execute("BEGIN IMMEDIATE", &[])).await?;
+        transaction.send(execute("BEGIN IMMEDIATE", &[])).await?;
         Ok(transaction)
     }
 
@@ -63,7 +63,7 @@ impl Transaction {
             return Err(refusal.error(id, format!("{}: {}", refusal.message, refusal.code)));
         }
         let Statement { sql, params } = statement.into();
-        let (answer, bookmark) = self.ask(execute(&sql, &params)).await?;
+        let (answer, bookmark) = self.send(execute(&sql, &params)).await?;
         let result = answer
             .result
             .ok_or_else(|| Error::decode("the answer holds no result"))?;
@@ -72,7 +72,7 @@ impl Transaction {
 
     /// Commits the transaction. After [`Error::Unknown`] it may or may not be committed.
     pub async fn commit(mut self) -> Result<(), Error> {
-        let committed = self.ask(execute("COMMIT", &[])).await;
+        let committed = self.send(execute("COMMIT", &[])).await;
         if committed.is_ok() {
             self.baton = None;
         }
@@ -81,16 +81,16 @@ impl Transaction {
 
     /// Rolls back the transaction.
     pub async fn roll_back(mut self) -> Result<(), Error> {
-        let undone = self.ask(json!({ "type": "close" })).await;
+        let undone = self.send(json!({ "type": "close" })).await;
         self.baton = None;
         undone.map(drop)
     }
 
     /// Sends one request on the Hrana stream. Returns the response and its bookmark.
-    async fn ask(
+    async fn send(
         &mut self,
         request: Json,
-    ) -> Result<(Answered<TypedResult>, Option<String>), Error> {
+    ) -> Result<(StreamResponse<TypedResult>, Option<String>), Error> {
         let body = hrana::body(
             self.baton.as_deref(),
             &[request, json!({ "type": "get_autocommit" })],

@@ -75,7 +75,7 @@ pub(crate) struct Call {
     /// The session that the call belongs to.
     pub(crate) session: Option<Arc<SessionState>>,
     /// The bytes of a successful answer to wait for. The remainder is in [`Reply::rest`].
-    pub(crate) enough: usize,
+    pub(crate) prefix_bytes: usize,
 }
 
 impl Call {
@@ -192,7 +192,7 @@ impl Client {
         tries: &mut Tries<'_>,
     ) -> Result<Reply, Error> {
         let until = Instant::now() + call.deadline.min(DEADLINE_MAX);
-        let leaves_a_try = |wait| Instant::now() + wait + TRY_MIN < until;
+        let can_retry = |wait| Instant::now() + wait + TRY_MIN < until;
         let (wait_min, wait_max) = self.backoff();
         let mut waits = ExponentialBuilder::default()
             .with_min_delay(wait_min)
@@ -250,14 +250,14 @@ impl Client {
                 hops = 0;
                 grown.max(std::mem::take(&mut retry_after_max))
             };
-            if !leaves_a_try(wait) {
+            if !can_retry(wait) {
                 break failed.error;
             }
             tracing::debug!(request = %call.request, node = %failed.node, ?wait, error = %failed.error,
                 "try failed, trying again");
             sleep(wait).await;
             // Check again: under load the sleep may have overrun.
-            if !leaves_a_try(Duration::ZERO) {
+            if !can_retry(Duration::ZERO) {
                 break failed.error;
             }
         };
@@ -336,13 +336,13 @@ impl Client {
             {
                 session.observe(bookmark);
             }
-            let enough = if status.is_success() {
-                call.enough
+            let prefix_bytes = if status.is_success() {
+                call.prefix_bytes
             } else {
                 usize::MAX
             };
             let mut response = AnswerBody::new(response);
-            match self.read_until(&mut response, enough).await {
+            match self.read_until(&mut response, prefix_bytes).await {
                 Ok((body, has_ended)) if status.is_success() => {
                     self.nodes().record_success(&node, call.database());
                     Ok(Reply {
@@ -429,11 +429,11 @@ impl Client {
         Ok(body)
     }
 
-    /// Reads the body to its end, or until `enough` bytes have arrived. Also returns whether it has ended.
+    /// Reads the body to its end, or until `prefix_bytes` bytes have arrived. Also returns whether it has ended.
     async fn read_until(
         &self,
         response: &mut AnswerBody,
-        enough: usize,
+        prefix_bytes: usize,
     ) -> Result<(Bytes, bool), ReadError> {
         let max = self.answer_bytes_max();
         let too_long = || ReadError::TooLong { max };
@@ -442,8 +442,8 @@ impl Client {
         if expected > max {
             return Err(too_long());
         }
-        let mut body = BytesMut::with_capacity(expected.min(enough));
-        while body.len() < enough {
+        let mut body = BytesMut::with_capacity(expected.min(prefix_bytes));
+        while body.len() < prefix_bytes {
             match response.chunk().await {
                 Ok(Some(chunk)) if chunk.len() > max - body.len() => return Err(too_long()),
                 Ok(Some(chunk)) => body.extend_from_slice(&chunk),
@@ -523,7 +523,7 @@ fn bookmark(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Whether the request may have taken effect, judging by a non-2xx response's status and headers.
-pub(crate) fn leaves_doubt(status: StatusCode, headers: &HeaderMap) -> bool {
+pub(crate) fn is_outcome_unknown(status: StatusCode, headers: &HeaderMap) -> bool {
     let kind = headers.get(FAILURE).and_then(kind_of);
     matches!(
         kind.or_else(|| kind_of_status(status)),

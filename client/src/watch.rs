@@ -131,7 +131,7 @@ impl Watch {
         });
         let reader = Reader {
             source: Arc::clone(&source),
-            given: Given::Nothing,
+            given: LastItem::Nothing,
         };
         let events = stream::unfold(reader, |mut reader| async move {
             Some((reader.next().await?, reader))
@@ -239,7 +239,7 @@ impl Source {
 
 /// The last item that a watch has yielded.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Given {
+enum LastItem {
     Nothing,
     Answer(ETag),
     /// Holds the ETag of the previous answer.
@@ -249,27 +249,27 @@ enum Given {
 
 struct Reader {
     source: Arc<Source>,
-    given: Given,
+    given: LastItem,
 }
 
 impl Reader {
     async fn next(&mut self) -> Option<Item> {
-        if self.given == Given::End {
+        if self.given == LastItem::End {
             return None;
         }
         let (given, item) = self
             .wait()
             .await
-            .unwrap_or_else(|error| (Given::End, Err(error)));
+            .unwrap_or_else(|error| (LastItem::End, Err(error)));
         self.given = given;
         Some(item)
     }
 
-    async fn wait(&self) -> Result<(Given, Item), Error> {
+    async fn wait(&self) -> Result<(LastItem, Item), Error> {
         let mut latest = self.source.subscribe().await?;
         let mut wanted = None;
         loop {
-            if let Some(news) = self.news(&latest.borrow_and_update(), &mut wanted)? {
+            if let Some(news) = self.next_item(&latest.borrow_and_update(), &mut wanted)? {
                 return Ok(news);
             }
             latest.changed().await.map_err(|_| runtime_stopped())?;
@@ -277,16 +277,16 @@ impl Reader {
     }
 
     /// Returns the next item, if one is due. `wanted` keeps the bookmark that a new answer must reach.
-    fn news(
+    fn next_item(
         &self,
         latest: &Latest,
         wanted: &mut Option<Bookmark>,
-    ) -> Result<Option<(Given, Item)>, Error> {
+    ) -> Result<Option<(LastItem, Item)>, Error> {
         latest.end.clone().map_or(Ok(()), Err)?;
         let (given, was_stale) = match self.given {
-            Given::Answer(etag) => (Some(etag), false),
-            Given::Stale(etag) => (etag, true),
-            Given::Nothing | Given::End => (None, false),
+            LastItem::Answer(etag) => (Some(etag), false),
+            LastItem::Stale(etag) => (etag, true),
+            LastItem::Nothing | LastItem::End => (None, false),
         };
         let has_recovered = was_stale && latest.stale.is_none();
         let is_new = has_recovered || latest.answer.as_ref().map(|(etag, _)| *etag) != given;
@@ -295,10 +295,13 @@ impl Reader {
             .or_else(|| self.source.socket.state.bookmark())
             .filter(|_| follows);
         if is_new && let Some((etag, answer)) = latest.answer_at(*wanted)? {
-            return Ok(Some((Given::Answer(etag), answer.map(WatchEvent::Answer))));
+            return Ok(Some((
+                LastItem::Answer(etag),
+                answer.map(WatchEvent::Answer),
+            )));
         }
         let reason = latest.stale.clone().filter(|_| !was_stale);
-        Ok(reason.map(|reason| (Given::Stale(given), Ok(WatchEvent::Stale(reason)))))
+        Ok(reason.map(|reason| (LastItem::Stale(given), Ok(WatchEvent::Stale(reason)))))
     }
 }
 

@@ -29,7 +29,7 @@ impl Damage {
 
     pub(crate) fn set_every(&mut self, every: Option<NonZeroU64>) {
         self.every = every;
-        self.draw();
+        self.schedule_next();
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -37,7 +37,7 @@ impl Damage {
     }
 
     /// Advances over the stream's next `bytes`, and corrupts those that are due.
-    pub(crate) fn strike(&mut self, bytes: &mut [u8]) {
+    pub(crate) fn corrupt(&mut self, bytes: &mut [u8]) {
         let mut from = 0;
         while self.every.is_some() {
             let rest = (bytes.len() - from) as u64;
@@ -49,11 +49,11 @@ impl Damage {
             bytes[at] ^= self.random.u8(1..);
             self.count += 1;
             from = at + 1;
-            self.draw();
+            self.schedule_next();
         }
     }
 
-    fn draw(&mut self) {
+    fn schedule_next(&mut self) {
         let every = self.every.map_or(0, NonZeroU64::get);
         self.left = self.random.u64(0..=every.saturating_mul(2));
     }
@@ -71,7 +71,7 @@ mod tests {
             let mut bytes = vec![7; 1_000_000];
             bytes
                 .chunks_mut(piece)
-                .for_each(|piece| damage.strike(piece));
+                .for_each(|piece| damage.corrupt(piece));
             let damaged = bytes.iter().filter(|byte| **byte != 7).count() as u64;
             assert_eq!(damaged, damage.count());
             assert!((800..1200).contains(&damaged), "{damaged} of a million");
@@ -86,10 +86,10 @@ mod tests {
     fn nothing_is_damaged_before_it_is_asked_for_and_after() {
         let mut damage = Damage::new(1);
         let mut bytes = [7; 64];
-        damage.strike(&mut bytes);
+        damage.corrupt(&mut bytes);
         damage.set_every(NonZeroU64::new(4));
         damage.set_every(None);
-        damage.strike(&mut bytes);
+        damage.corrupt(&mut bytes);
         assert_eq!((bytes, damage.count()), ([7; 64], 0));
     }
 }

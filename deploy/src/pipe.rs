@@ -34,33 +34,33 @@ pub(crate) async fn pipe(
     established: Instant,
     delivered: &AtomicU64,
 ) -> std::io::Result<()> {
-    let room = Arc::new(Semaphore::new(HELD_BYTES_MAX));
+    let permits = Arc::new(Semaphore::new(HELD_BYTES_MAX));
     let (chunks, held) = mpsc::channel(HELD_CHUNKS_MAX);
-    let take = async {
-        take(source, lane, established, chunks, &room).await;
+    let receive = async {
+        receive(source, lane, established, chunks, &permits).await;
         Ok(())
     };
-    let give = give(sink, lane, held, &room, delivered);
-    tokio::try_join!(take, give).map(drop)
+    let deliver = deliver(sink, lane, held, &permits, delivered);
+    tokio::try_join!(receive, deliver).map(drop)
 }
 
-async fn take(
+async fn receive(
     mut source: impl AsyncRead + Unpin,
     lane: &Lane,
     established: Instant,
     chunks: mpsc::Sender<Chunk>,
-    room: &Semaphore,
+    permits: &Semaphore,
 ) {
     let mut last = established;
     loop {
         let mut buffer = BytesMut::with_capacity(CHUNK_BYTES);
         // Treat a read error as the end of the stream, so that the bytes read before it are still delivered.
         let ended = !matches!(source.read_buf(&mut buffer).await, Ok(1..));
-        lane.damage().strike(&mut buffer);
+        lane.damage().corrupt(&mut buffer);
         let sent = Instant::now().max(established);
         last = lane.arrival(sent, buffer.len()).max(last);
         let size = u32::try_from(buffer.len()).expect("at most CHUNK_BYTES were read");
-        let Ok(permit) = room.acquire_many(size).await else {
+        let Ok(permit) = permits.acquire_many(size).await else {
             return;
         };
         permit.forget(); // given back by `give`, when the bytes have left
@@ -74,11 +74,11 @@ async fn take(
     }
 }
 
-async fn give(
+async fn deliver(
     mut sink: impl AsyncWrite + Unpin,
     lane: &Lane,
     mut held: mpsc::Receiver<Chunk>,
-    room: &Semaphore,
+    permits: &Semaphore,
     delivered: &AtomicU64,
 ) -> std::io::Result<()> {
     let mut cut = lane.cut();
@@ -98,7 +98,7 @@ async fn give(
                 }
             }
         }
-        room.add_permits(size);
+        permits.add_permits(size);
     }
     wait_open(&mut cut).await;
     sink.shutdown().await

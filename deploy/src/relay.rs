@@ -166,10 +166,10 @@ impl Shared {
 
 /// Accepts connections until this future is dropped, which also closes them.
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
-        let permit = Arc::clone(&room).acquire_owned().await;
+        let permit = Arc::clone(&permits).acquire_owned().await;
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
@@ -179,7 +179,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
                 shared.connections.fetch_add(1, Ordering::Relaxed);
                 let shared = Arc::clone(&shared);
                 connections.spawn(async move {
-                    if let Err(error) = carry(from, &shared).await {
+                    if let Err(error) = forward(from, &shared).await {
                         tracing::debug!(%peer, target = %shared.target, %error, "connection broke");
                     }
                     drop(permit);
@@ -195,7 +195,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 }
 
 /// Relays one connection until it closes.
-async fn carry(mut from: TcpStream, shared: &Shared) -> io::Result<()> {
+async fn forward(mut from: TcpStream, shared: &Shared) -> io::Result<()> {
     let established = Instant::now() + 2 * shared.to_target.link().delay;
     from.set_nodelay(true)?;
     // Wait until neither direction is cut, because a TCP handshake needs both.

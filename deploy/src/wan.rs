@@ -227,7 +227,7 @@ impl WanLink {
         } else {
             self.relay.link()
         };
-        let link = change.over(base)?;
+        let link = change.apply_to(base)?;
         let cut = change.cut.or(reset.then_some(LinkCut::None));
         let changed = link != self.relay.link() || cut.is_some_and(|cut| cut != self.cut());
         self.relay.set_link(link);

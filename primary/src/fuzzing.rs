@@ -1,4 +1,4 @@
-//! Gives fuzz targets the private decoders of this crate (feature `fuzzing`).
+//! Gives fuzz targets the private decoders of this crate.
 //!
 //! Each function decodes or refuses any bytes. It panics if a decoded value does not survive encoding and decoding.
 

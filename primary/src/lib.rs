@@ -41,7 +41,7 @@ mod rehearsal;
 mod replica_record;
 mod replication_source;
 mod sabotage;
-mod standstill;
+mod stall_timeout;
 mod state_machine;
 #[cfg(test)]
 mod testing;

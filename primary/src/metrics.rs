@@ -189,9 +189,9 @@ impl Metrics {
     }
 
     /// Counts a write as queued until the result is dropped.
-    pub(crate) fn queue(&self) -> Queued {
+    pub(crate) fn queue(&self) -> QueuedGuard {
         self.queued.inc();
-        Queued(self.queued.clone())
+        QueuedGuard(self.queued.clone())
     }
 
     pub(crate) fn waited(&self, is_met: bool, took: Duration) {
@@ -217,9 +217,9 @@ fn add(registry: &mut Registry, name: &str, help: &str, metric: &(impl Metric + 
 
 /// A write that was admitted and has not begun.
 #[derive(Debug)]
-pub(crate) struct Queued(Gauge);
+pub(crate) struct QueuedGuard(Gauge);
 
-impl Drop for Queued {
+impl Drop for QueuedGuard {
     fn drop(&mut self) {
         self.0.dec();
     }

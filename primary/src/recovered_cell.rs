@@ -27,7 +27,7 @@ use tidemark_consensus::{ConsensusConfig, Disk, Manifest, ManifestFile, SEED_IND
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
 use tidemark_history::RestoredCell;
 use tidemark_host::data_directory::copy_in;
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{Epoch, LocalId, PageNo, Position, Seq, Statement, Term};
 
@@ -184,7 +184,7 @@ pub(crate) async fn seed_cell(
 
 /// Reads the old positions of the restored databases, if their file exists.
 pub(crate) fn read_ends(path: &DiskPath) -> Result<Option<Manifest>, PrimaryError> {
-    let bytes = if_there(path.read()).map_err(PrimaryError::Restored)?;
+    let bytes = if_exists(path.read()).map_err(PrimaryError::Restored)?;
     bytes.map(|bytes| decode(&bytes, path)).transpose()
 }
 

@@ -26,11 +26,11 @@ const UNRECORDED_MAX: usize = 65_536;
 
 /// The state that replica streams share with the task that records new replicas in the catalogue.
 #[derive(Debug, Default)]
-pub(crate) struct Arrivals {
+pub(crate) struct NewReplicas {
     /// The replicas that have connected, and that the catalogue has yet to record.
     pub(crate) unrecorded: watch::Sender<BTreeMap<NodeId, ReplicaRecord>>,
     /// Write-locked while a replica's record is removed, so that no new stream relies on that record.
-    pub(crate) forgetting: RwLock<()>,
+    pub(crate) removal_lock: RwLock<()>,
 }
 
 /// The parts of a voter that shipping needs.
@@ -40,7 +40,7 @@ pub(crate) struct VoterSource {
     pub(crate) consensus: Consensus,
     pub(crate) databases: Arc<Databases>,
     pub(crate) archive: Option<Arc<Archive>>,
-    pub(crate) arrivals: Arc<Arrivals>,
+    pub(crate) arrivals: Arc<NewReplicas>,
 }
 
 impl VoterSource {
@@ -86,7 +86,7 @@ impl Source for VoterSource {
 
     async fn record_replica(&self, replica: KnownReplica) {
         let node = replica.node;
-        let kept = self.arrivals.forgetting.read().await;
+        let kept = self.arrivals.removal_lock.read().await;
         let is_queued = self.queue(replica);
         if has_replica(&self.databases, node).await {
             return;

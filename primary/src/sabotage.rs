@@ -8,13 +8,13 @@ use fail::fail_point;
 use tidemark_host::poll_until;
 
 /// Clients are answered before their write is committed.
-pub(crate) fn opens_gate_early() -> bool {
+pub(crate) fn answers_before_commit() -> bool {
     fail_point!("sabotage::gate", |_| true);
     false
 }
 
 /// A retried request is treated as a new one.
-pub(crate) fn forgets_requests() -> bool {
+pub(crate) fn skips_dedup() -> bool {
     fail_point!("sabotage::retry", |_| true);
     false
 }
@@ -26,7 +26,7 @@ pub(crate) fn ignores_lease() -> bool {
 }
 
 /// A voter uses its own wall clock instead of the cell's time.
-pub(crate) fn believes_wall_clock() -> bool {
+pub(crate) fn uses_wall_clock() -> bool {
     fail_point!("sabotage::clock", |_| true);
     false
 }

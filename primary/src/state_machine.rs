@@ -145,7 +145,7 @@ impl StateMachine {
     async fn apply_copy(&self, handle: &DatabaseHandle, first: Position) {
         let database = handle.id();
         // A repair needs the committed position, also if the copy was made and is damaged since.
-        handle.lacks(first);
+        handle.set_committed(first);
         if !handle.durable().reached(&first) {
             tracing::warn!(%database, "this voter has not made its copy of a new database");
             handle.mark_damaged();

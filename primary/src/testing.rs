@@ -70,35 +70,38 @@ impl Random for Fixed {
 
 /// A clock that advances each time that it is read.
 #[derive(Default)]
-pub(crate) struct Ticking(AtomicU64);
+pub(crate) struct TickingClock(AtomicU64);
 
-impl Ticking {
+impl TickingClock {
     pub(crate) fn pass(&self, time: Duration) {
         let ms = u64::try_from(time.as_millis()).unwrap();
         self.0.fetch_add(ms, Ordering::Relaxed);
     }
 }
 
-impl Clock for Ticking {
+impl Clock for TickingClock {
     fn unix_ms(&self) -> u64 {
         1_000_000_000_000 + self.0.fetch_add(1, Ordering::Relaxed)
     }
 }
 
 /// Like [`start`], with a clock that advances.
-pub(crate) async fn start_in_time(directory: &DiskPath) -> Arc<Primary> {
-    start_by(directory, Arc::default()).await
+pub(crate) async fn start_ticking(directory: &DiskPath) -> Arc<Primary> {
+    start_with_clock(directory, Arc::default()).await
 }
 
 /// Like [`start`], with the given clock.
-pub(crate) async fn start_by(directory: &DiskPath, clock: Arc<Ticking>) -> Arc<Primary> {
+pub(crate) async fn start_with_clock(
+    directory: &DiskPath,
+    clock: Arc<TickingClock>,
+) -> Arc<Primary> {
     start_changed(directory, clock, |_| ()).await
 }
 
-/// As [`start_by`], with other settings.
+/// As [`start_with_clock`], with other settings.
 pub(crate) async fn start_changed(
     directory: &DiskPath,
-    clock: Arc<Ticking>,
+    clock: Arc<TickingClock>,
     change: fn(&mut PrimaryConfig),
 ) -> Arc<Primary> {
     let mut config = test_config(directory);

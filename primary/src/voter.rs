@@ -47,7 +47,7 @@ use crate::metrics::Metrics;
 use crate::pipeline::PipelineContext;
 use crate::recovered_cell::seed_cell;
 use crate::rehearsal::confine_rehearsal;
-use crate::replication_source::{Arrivals, VoterSource};
+use crate::replication_source::{NewReplicas, VoterSource};
 use crate::state_machine::StateMachine;
 
 /// Timeout for the last checkpoint of a graceful shutdown.
@@ -71,7 +71,7 @@ pub struct Primary {
     caught_up: AtomicBool,
     /// Notified when leftover data of an erased database is found on this node.
     remains_found: tokio::sync::Notify,
-    arrivals: Arc<Arrivals>,
+    arrivals: Arc<NewReplicas>,
     stop: CancellationToken,
     tasks: Tasks,
 }
@@ -104,7 +104,7 @@ impl Primary {
         registry: &mut Registry,
     ) -> Result<Self, PrimaryError> {
         let clock = crate::clock_file::load(&config.directory, Arc::clone(&environment.clock));
-        if !crate::sabotage::believes_wall_clock() {
+        if !crate::sabotage::uses_wall_clock() {
             environment.clock = clock.clone();
         }
         let context = PipelineContext::new(&config, environment.clone(), Metrics::new(registry));
@@ -154,7 +154,7 @@ impl Primary {
 
         let stop = CancellationToken::new();
         let tracker = LeaderTracker::new(Arc::clone(&config), consensus.clone(), stop.clone());
-        let arrivals = Arc::<Arrivals>::default();
+        let arrivals = Arc::<NewReplicas>::default();
         let source = Box::new(VoterSource {
             arrivals: Arc::clone(&arrivals),
             tracker: Arc::clone(&tracker),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::epoch_end::EpochEnd;
 use self::hidden::HIDDEN;
-pub use self::hidden::Hidden;
+pub use self::hidden::HiddenReason;
 pub use self::origin::Origin;
 use crate::attributes::Attributes;
 use crate::id::{DatabaseId, LocalId};
@@ -68,8 +68,8 @@ impl CatalogueEntry {
     }
 
     /// Returns why the entry is hidden from requests, or `None` if it is not.
-    pub fn hidden(&self) -> Option<Hidden> {
-        Hidden::of_name(&self.name)
+    pub fn hidden(&self) -> Option<HiddenReason> {
+        HiddenReason::of_name(&self.name)
     }
 
     /// Whether requests can find the database: it is neither unfinished nor hidden.

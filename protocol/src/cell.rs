@@ -122,7 +122,7 @@ pub struct CellIntroduction {
     pub knows_cells: bool,
     /// The node's free disk space. Versions before 0.3.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub room: Option<VoterRoom>,
+    pub room: Option<VoterFreeSpace>,
     /// The node's clock readings. Versions before 0.4.0 omit them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<ClockReading>,
@@ -130,7 +130,7 @@ pub struct CellIntroduction {
 
 /// A voter's free disk space for writes, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct VoterRoom {
+pub struct VoterFreeSpace {
     /// For writes that make a database larger.
     pub for_growth: u64,
     /// For other writes.

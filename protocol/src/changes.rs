@@ -18,7 +18,11 @@ use crate::{Bookmark, DatabaseId, Failure};
 #[async_trait]
 pub trait ChangeSource: Send + Sync + 'static {
     /// Opens a stream of the database with this UUID.
-    async fn open(&self, database: DatabaseId, request: ChangesRequest) -> Result<Opened, Failure>;
+    async fn open(
+        &self,
+        database: DatabaseId,
+        request: ChangesRequest,
+    ) -> Result<OpenOutcome, Failure>;
 }
 
 impl std::fmt::Debug for dyn ChangeSource {
@@ -29,7 +33,7 @@ impl std::fmt::Debug for dyn ChangeSource {
 
 /// The outcome of [`ChangeSource::open`].
 #[derive(Debug)]
-pub enum Opened {
+pub enum OpenOutcome {
     /// This node serves the request.
     Stream(Box<dyn ChangeStream>),
     /// The gateway must relay the stream from the leader.

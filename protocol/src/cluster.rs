@@ -146,7 +146,7 @@ pub struct ParentId(#[serde(with = "as_text")] pub NodeId);
 /// The databases whose transactions count in [`ClusterMap::commits`].
 #[derive(Clone, Copy)]
 #[allow(missing_debug_implementations, reason = "it holds a closure")]
-pub enum Counted<'a> {
+pub enum CommitScope<'a> {
     /// All databases, and the catalogue.
     All,
     /// The listed databases, without duplicates.

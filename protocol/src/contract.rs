@@ -76,7 +76,7 @@ const BOOKMARK: &str = "bookmark=";
 
 /// The value of `tidemark-read`: a comma-separated list in which each part occurs at most once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ReadWish {
+pub struct ReadHeader {
     /// How stale the read may be.
     pub freshness: Freshness,
     /// A bookmark, as in `x-d1-bookmark`, for protocols and clients without that header.
@@ -125,7 +125,7 @@ pub enum ReadWishError {
     Bookmark(#[from] BookmarkError),
 }
 
-impl FromStr for ReadWish {
+impl FromStr for ReadHeader {
     type Err = ReadWishError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -396,8 +396,10 @@ pub const LONG_WORK_MAX: Duration = Duration::from_secs(24 * 3600);
 mod tests {
     use super::*;
 
-    fn check(text: &str, expected: &Result<ReadWish, &str>) {
-        let read = text.parse::<ReadWish>().map_err(|error| error.to_string());
+    fn check(text: &str, expected: &Result<ReadHeader, &str>) {
+        let read = text
+            .parse::<ReadHeader>()
+            .map_err(|error| error.to_string());
         let expected = expected.map_err(str::to_owned);
         assert_eq!(read, expected, "{text}");
     }
@@ -405,7 +407,7 @@ mod tests {
     #[test]
     fn parts_are_read_and_contradictions_refused() {
         let fresh = |freshness| {
-            Ok(ReadWish {
+            Ok(ReadHeader {
                 freshness,
                 bookmark: None,
             })
@@ -417,7 +419,7 @@ mod tests {
         check("max-staleness=0s", &bound(0));
         let text = "00000001-00000000-00000005-0000000700000000000000090000000b";
         let bookmark = text.parse().expect("a bookmark");
-        let both = ReadWish {
+        let both = ReadHeader {
             freshness: Freshness::MaxStaleness(Duration::from_secs(5)),
             bookmark: Some(bookmark),
         };
@@ -437,15 +439,15 @@ mod tests {
         check(&format!("at={text}"), &past);
         let past = fresh(Freshness::At(Moment::Time(1_797_551_371_000)));
         check("at=2026-12-17T23:49:31Z", &past);
-        let yesterday = "at=yesterday".parse::<ReadWish>();
+        let yesterday = "at=yesterday".parse::<ReadHeader>();
         assert!(matches!(yesterday, Err(ReadWishError::Past { .. })));
-        let number = "max-staleness=5".parse::<ReadWish>();
+        let number = "max-staleness=5".parse::<ReadHeader>();
         assert!(matches!(number, Err(ReadWishError::Duration { .. })));
         assert!(matches!(
-            "bookmark=x".parse::<ReadWish>(),
+            "bookmark=x".parse::<ReadHeader>(),
             Err(ReadWishError::Bookmark(_))
         ));
-        assert!("".parse::<ReadWish>().is_err());
+        assert!("".parse::<ReadHeader>().is_err());
     }
 
     #[test]
@@ -457,7 +459,7 @@ mod tests {
             Freshness::MaxStaleness(Duration::from_secs(u64::MAX)),
             Freshness::At(Moment::Time(1_797_551_371_042)),
         ] {
-            let read: ReadWish = freshness.to_string().parse().expect("one part");
+            let read: ReadHeader = freshness.to_string().parse().expect("one part");
             assert_eq!(read.freshness, freshness);
         }
     }

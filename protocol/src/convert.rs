@@ -2,7 +2,7 @@
 //!
 //! Imports and exports travel as SQL. `tidemark import` and `export` convert where they run. A browser cannot, so a node
 //! converts for it, in a process of its own: `tidemark convert` finds a [`Job`] and its input in the working directory.
-//! It writes its output there, and prints [`Converted`] as JSON.
+//! It writes its output there, and prints [`ConversionReport`] as JSON.
 
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -223,7 +223,7 @@ pub enum FileFormat {
 
 impl FileFormat {
     /// Returns the format's file extension.
-    pub fn ending(self) -> &'static str {
+    pub fn file_extension(self) -> &'static str {
         match self {
             Self::Sql => "sql",
             Self::Sqlite => "sqlite",
@@ -266,7 +266,7 @@ pub struct OutputFile {
 
 /// The report of a finished conversion.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Converted {
+pub struct ConversionReport {
     /// Notices to show to the user.
     pub notes: Vec<String>,
     /// Maps lines of the generated SQL to lines of the input. `None`: the input was SQL already.
@@ -282,7 +282,7 @@ pub struct Origin {
     pub source: Option<u64>,
 }
 
-impl Converted {
+impl ConversionReport {
     /// The line of the source from which this line of the SQL came.
     pub fn source_of(&self, line: u64) -> Option<u64> {
         let origins = self.origins.as_ref()?;

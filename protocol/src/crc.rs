@@ -1,14 +1,14 @@
 //! The CRC that protects a request from one node to another, and its answer.
 //!
 //! Nothing else between nodes would detect a damaged byte, which could change the SQL of a write or a row of an answer.
-//! The header [`crate::headers::GUARD`] carries the CRC of the head, and that of the body if the sender holds all of
+//! The header [`crate::headers::CRC_HEADER`] carries the CRC of the head, and that of the body if the sender holds all of
 //! it. Each has eight hex digits. The CRC of the head covers that of the body.
 
 use std::fmt;
 use std::str::FromStr;
 
 /// The CRC leaves out these headers: they concern the connection, and are set later or by other software.
-const OUTSIDE: [&str; 11] = [
+const EXCLUDED_HEADERS: [&str; 11] = [
     "accept",
     "connection",
     "content-length",
@@ -19,7 +19,7 @@ const OUTSIDE: [&str; 11] = [
     "te",
     "trailer",
     "transfer-encoding",
-    crate::headers::GUARD,
+    crate::headers::CRC_HEADER,
 ];
 
 /// The CRCs of a request or an answer.
@@ -63,7 +63,7 @@ impl MessageCrc {
         body: Option<u32>,
     ) -> Self {
         let mut headers: Vec<_> = headers
-            .filter(|(name, _)| !OUTSIDE.contains(name))
+            .filter(|(name, _)| !EXCLUDED_HEADERS.contains(name))
             .collect();
         // A stable sort, so that repeated headers keep their order.
         headers.sort_by_key(|(name, _)| *name);

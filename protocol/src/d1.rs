@@ -21,7 +21,7 @@ pub use envelope::{
     ENVELOPE_HEAD, ENVELOPE_TAIL, Envelope, ErrorItem, Meta, ResultInfo, StatementResult, Timings,
     write_failure, write_success,
 };
-pub use query::{BadQuery, Place, QueryBounds, parse_params, parse_query};
+pub use query::{BadQuery, ParamLocation, QueryBounds, parse_params, parse_query};
 
 /// D1's error code for an unknown route.
 pub const NO_ROUTE: u32 = 7000;

@@ -1,15 +1,15 @@
 //! The options of a dump, the lines that frame it, and values as SQL text. The engine writes dumps.
 
-mod cut_off;
 mod literal;
 #[cfg(test)]
 mod tests;
+mod truncation;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use cut_off::{CutOff, EndCheck, cut_off_warning};
 pub use literal::{quote_text, quoted, write_value, write_value_for, write_value_in_parts};
+pub use truncation::{CutOff, TruncationCheck, cut_off_warning};
 
 /// The first line of every export.
 pub const FIRST_LINE: &str = "PRAGMA defer_foreign_keys=TRUE;\n";

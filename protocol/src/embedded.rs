@@ -10,7 +10,7 @@ use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// The data that an embedded replica requests to update its copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wanted {
+pub enum PullTarget {
     /// The number of the newest generation.
     Generation,
     /// All pages as a file, with which the client starts a generation.
@@ -29,7 +29,7 @@ pub enum Wanted {
 
 /// The result of an embedded replica's pull.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Pulled {
+pub enum PullResult {
     /// No data was written. Has the number of the newest generation. A client at that generation is up to date.
     Newest(u32),
     /// The file, or the frames, were written.

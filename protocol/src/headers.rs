@@ -6,7 +6,7 @@ pub const BOOKMARK: &str = "x-d1-bookmark";
 pub const SESSION: &str = "x-cf-d1-session-commit-token";
 /// The UUID or name of the database that a Worker's D1 binding addresses.
 pub const DATABASE: &str = "x-d1-database-id";
-/// The required freshness: `linearizable`, `max-staleness=500ms` or `at=2026-12-17T23:49:31Z`. See [`crate::contract::ReadWish`].
+/// The required freshness: `linearizable`, `max-staleness=500ms` or `at=2026-12-17T23:49:31Z`. See [`crate::contract::ReadHeader`].
 pub const READ: &str = "tidemark-read";
 /// In a response: the wait, the staleness and the reason for forwarding. See [`crate::contract::Delivered`].
 pub const DELIVERED: &str = "tidemark-delivered";
@@ -30,7 +30,7 @@ pub const FORWARDED_BY: &str = "tidemark-forwarded-by";
 /// the region, so that no client can claim one.
 pub const ENTRY_REGION: &str = "tidemark-entry-region";
 /// The CRC of a forwarded request and of its response. See [`crate::crc::MessageCrc`].
-pub const GUARD: &str = "tidemark-guard";
+pub const CRC_HEADER: &str = "tidemark-guard";
 /// On a failure: its kind. See [`crate::FailureKind::name`].
 pub const FAILURE: &str = "tidemark-failure";
 /// `true` if the response is replayed from an earlier attempt of the same request.
@@ -46,7 +46,7 @@ pub const SERVED_BY: &str = "tidemark-served-by";
 pub const CLUSTER: &str = "tidemark-cluster";
 /// On the handshake of a replica's stream: the base URL that the replica advertises.
 pub const ADVERTISED: &str = "tidemark-advertised";
-/// On the handshake of a replica's stream: which databases the replica holds. See `tidemark_replication::stream::Holds`.
+/// On the handshake of a replica's stream: which databases the replica holds. See `tidemark_replication::stream::HeldState`.
 pub const HOLDS: &str = "tidemark-holds";
 /// On the response to a replica's handshake: the source's identity. See `tidemark_replication::stream::Introduction`.
 pub const SOURCE: &str = "tidemark-source";
@@ -57,7 +57,7 @@ pub const LEADER: &str = "tidemark-leader";
 /// Accompanies [`LEADER`] with the leader's node id, for a client that reaches it by another URL.
 pub const LEADER_NODE: &str = "tidemark-leader-node";
 /// On a replica's handshake and its response: the protocol extensions that the sender supports, separated by commas. See
-/// `tidemark_replication::stream::TOLD_VOTERS`, `tidemark_replication::stream::PACKED` and `tidemark_replication::stream::ASKS`.
+/// `tidemark_replication::stream::VOTER_LISTS`, `tidemark_replication::stream::PACKED` and `tidemark_replication::stream::PROBES`.
 pub const STREAM: &str = "tidemark-stream";
 /// On a request between nodes: the cell that it is meant for. On the refusal of a forwarded request: the cell that has the
 /// database, or `unknown`.

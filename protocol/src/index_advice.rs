@@ -7,12 +7,12 @@ use crate::error::Failure;
 
 /// The body of a request for advice.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
-pub struct IndexQuestion {
+pub struct IndexAdviceBody {
     /// One or more statements. Their parameters need no values.
     pub sql: String,
 }
 
-impl IndexQuestion {
+impl IndexAdviceBody {
     /// Reads a body. Unknown keys are ignored.
     pub fn parse(body: &[u8]) -> Result<Self, Failure> {
         parsed(body)

@@ -16,7 +16,7 @@ pub struct Layout {
     /// For each field of a record, the column whose value it holds, if any.
     pub fields: Vec<Option<usize>>,
     /// The shadow tables, if this is a virtual table.
-    pub shadows: Option<Shadows>,
+    pub shadows: Option<ShadowTables>,
 }
 
 /// A stored column.
@@ -45,7 +45,7 @@ impl Column {
 
 /// The ordinary tables in which a virtual table keeps its content.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Shadows {
+pub struct ShadowTables {
     /// The shadow tables' names, sorted.
     pub tables: Vec<String>,
     /// The shadow table whose records are the virtual table's rows. Only FTS5 with its own content has one.

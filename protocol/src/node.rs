@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 pub use self::first_answer::{FirstAnswer, Outcome};
 pub use self::history::{DeletedDatabase, HistoryEntry, HistoryQuery, SchemaEdit, SchemaEditKind};
 pub use self::operation::{
-    CreateDatabase, EditDatabase, Gives, Operation, Rule, SizeLimit, Target,
+    CreateDatabase, EditDatabase, Exposes, Operation, Rule, SizeLimit, Target,
 };
-pub use self::results::{Deleted, Difference, Performed, Preview, Restored, SchemaChange};
+pub use self::results::{Deleted, Difference, OperationResult, Preview, Restored, SchemaChange};
 pub use self::status::{
     DatabaseReplica, DatabaseReplicas, DatabaseStatus, NodeStatus, RefusedSource, ReplicaStatus,
     Role, Verification,

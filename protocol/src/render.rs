@@ -31,7 +31,7 @@ use crate::value::ValueRef;
 use crate::{Cause, ConnectionState, Failure, FailureKind};
 
 /// The retry delay suggested when memory is short. By then other responses may have been sent and freed.
-const SENT_WAIT: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What a sink needs of each statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -184,7 +184,7 @@ impl From<AnswerLimit> for Failure {
                 Self::new(FailureKind::TooLarge, limit.to_string()).caused_by(Cause::AnswerTooLarge)
             }
             AnswerLimit::Together { .. } | AnswerLimit::Memory => {
-                Self::new(FailureKind::Overloaded, limit.to_string()).retry_after(SENT_WAIT)
+                Self::new(FailureKind::Overloaded, limit.to_string()).retry_after(RETRY_AFTER)
             }
         }
     }
@@ -513,7 +513,7 @@ impl ResultSink for Renderer {
             self.out.extend_from_slice(br#"{"results":"#);
         }
         if self.text.sum.is_none() {
-            self.meta.forget_strings();
+            self.meta.clear_strings();
         }
         self.rows_of_statement = 0;
         self.has_columns = false;

@@ -26,8 +26,8 @@ impl Retry {
 
     /// Fails with an unknown outcome unless the first try is younger than `remembered`.
     pub fn check(self, now_ms: u64, remembered: Duration) -> Result<(), Failure> {
-        let on_its_way_ms = now_ms.saturating_sub(self.sent_ms);
-        let age = Duration::from_millis(self.age_ms.saturating_add(on_its_way_ms));
+        let in_transit_ms = now_ms.saturating_sub(self.sent_ms);
+        let age = Duration::from_millis(self.age_ms.saturating_add(in_transit_ms));
         if age < remembered {
             return Ok(());
         }

@@ -15,14 +15,14 @@ pub struct FromTemplate {
     pub name: String,
     /// Whether the creation is implicit: a token with this template accessed a database that did not exist yet.
     pub is_first_use: bool,
-    asked: CreateBody,
+    body: CreateBody,
 }
 
 impl FromTemplate {
     /// Checks the body of a request.
-    pub fn new(asked: CreateBody) -> Result<Self, Failure> {
-        let name = asked.clone().validate()?.name;
-        let template = asked.template.clone();
+    pub fn new(body: CreateBody) -> Result<Self, Failure> {
+        let name = body.clone().validate()?.name;
+        let template = body.template.clone();
         let template = template.ok_or_else(|| invalid_property("template", "Required"))?;
         if template.parse::<DatabaseId>().is_err() && check_name(&template).is_err() {
             return Err(no_template(&template));
@@ -31,7 +31,7 @@ impl FromTemplate {
             template,
             name,
             is_first_use: false,
-            asked,
+            body,
         })
     }
 
@@ -50,9 +50,9 @@ impl FromTemplate {
 
     /// Returns the new database's settings. Those that the request omits come from the template, except for the location.
     pub fn settings(&self, template: &CatalogueEntry) -> Result<CreateDatabase, Failure> {
-        let mut asked = self.asked.clone();
+        let mut body = self.body.clone();
         if let Some(bound) = &template.jurisdiction
-            && asked.jurisdiction.get_or_insert_with(|| bound.clone()) != bound
+            && body.jurisdiction.get_or_insert_with(|| bound.clone()) != bound
         {
             let text = format!(
                 "the content of the template '{}' must stay in '{bound}'",
@@ -60,10 +60,10 @@ impl FromTemplate {
             );
             return Err(invalid_property("jurisdiction", text));
         }
-        asked.size_limit = asked.size_limit.or(template.size_limit);
+        body.size_limit = body.size_limit.or(template.size_limit);
         let replication = ReadReplication::from(template.replicated);
-        asked.read_replication.get_or_insert(replication);
-        asked.validate()
+        body.read_replication.get_or_insert(replication);
+        body.validate()
     }
 }
 

@@ -10,6 +10,6 @@ pub fn reorders_text(character: char) -> bool {
 }
 
 /// Whether a character must be escaped for a terminal. Tabs and line feeds need not be.
-pub fn steers_terminal(character: char) -> bool {
+pub fn needs_escaping(character: char) -> bool {
     character.is_control() && !matches!(character, '\n' | '\t') || reorders_text(character)
 }

@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 pub use self::buffer::Backing;
 pub use self::builder::TransactionBuilder;
-pub use self::reassembly::Arriving;
+pub use self::reassembly::RecordAssembler;
 pub use self::record_bytes::RecordBytes;
 
 use crate::id::{LocalId, RequestId};
@@ -306,17 +306,17 @@ impl PageOrder {
         let Some(mut page_count) = record.get(PAGE_COUNT_AT..HEADER_BYTES) else {
             return;
         };
-        let there = (record.len() - HEADER_BYTES) / ENTRY_BYTES;
+        let arrived = (record.len() - HEADER_BYTES) / ENTRY_BYTES;
         // The page count is not verified yet. If it is corrupt, the CRC check fails.
-        let there = there.min(page_count.get_u32_le() as usize);
-        for index in self.count..there {
+        let arrived = arrived.min(page_count.get_u32_le() as usize);
+        for index in self.count..arrived {
             let (PageNo(page), _) = entry(&record[HEADER_BYTES..], index);
             if page <= self.last {
                 self.fault.get_or_insert((page, self.last));
             }
             self.before = std::mem::replace(&mut self.last, page);
         }
-        self.count = self.count.max(there);
+        self.count = self.count.max(arrived);
     }
 
     fn check(&self, pages_after: u32) -> Result<(), TransactionError> {

@@ -32,7 +32,7 @@ enum RefreshError {
 
 impl RefreshError {
     /// Whether a retry is pointless until the catalogue's copy changes.
-    fn is_lasting(&self) -> bool {
+    fn is_permanent(&self) -> bool {
         matches!(
             self,
             Self::Closed
@@ -43,7 +43,7 @@ impl RefreshError {
 }
 
 /// Reads the catalogue whenever it changes, until `stop`.
-pub(crate) async fn keep_catalogue(
+pub(crate) async fn watch_catalogue(
     state: Arc<ReplicaState>,
     copy: Arc<DatabaseCopy>,
     stop: CancellationToken,
@@ -57,7 +57,7 @@ pub(crate) async fn keep_catalogue(
             match refresh(&state, read_at).await {
                 Ok(position) => read_at = Some(position),
                 // Usually the catalogue is still empty, because the cell's first transaction has not arrived.
-                Err(error) if error.is_lasting() => {
+                Err(error) if error.is_permanent() => {
                     tracing::debug!(%error, "no catalogue at {:?}", current.position);
                 }
                 Err(error) => {
@@ -79,7 +79,7 @@ pub(crate) async fn read_catalogue_once(state: &Arc<ReplicaState>) {
     match refresh(state, None).await {
         Ok(_) => {}
         // A new copy has no tables.
-        Err(RefreshError::Read(ReadError::Sql(error))) if !error.blames_the_file() => {
+        Err(RefreshError::Read(ReadError::Sql(error))) if !error.is_file_error() => {
             tracing::info!("starting without a catalogue");
         }
         Err(error) => tracing::info!(%error, "starting without a catalogue"),

@@ -6,7 +6,7 @@
 use std::io;
 
 use parking_lot::Mutex;
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::{ClusterId, Epoch};
 
 const FILE: &str = "cluster";
@@ -25,7 +25,7 @@ impl ClusterFile {
     /// Reads the file in `directory`. A damaged one counts as none: it is written again from the catalogue.
     pub(crate) fn open(directory: &DiskPath) -> io::Result<Self> {
         let path = directory.join(FILE);
-        let saved = if_there(path.read())?.and_then(|bytes| {
+        let saved = if_exists(path.read())?.and_then(|bytes| {
             parse(&bytes).or_else(|| {
                 tracing::warn!(path = %path.display(), "the file names no cluster");
                 None

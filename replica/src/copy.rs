@@ -258,7 +258,7 @@ impl DatabaseCopy {
     }
 
     /// Caches the result of [`DatabaseCopy::measure`], for use while the files are closed.
-    pub(crate) fn remember_measures(&self) {
+    pub(crate) fn cache_size(&self) {
         let measured = self.measure();
         *self.measured.lock() = measured;
     }
@@ -467,7 +467,7 @@ impl DatabaseCopy {
             copy.run_batches(applier);
         });
         if posted.is_err() {
-            self.poisoned();
+            self.on_panic();
         }
     }
 
@@ -519,7 +519,7 @@ impl DatabaseCopy {
     }
 
     /// Takes the copy out of service and fails the node, because the applier has panicked.
-    fn poisoned(&self) {
+    fn on_panic(&self) {
         self.empty();
         self.inbox.lock().commands.clear();
         self.publish(None, Condition::Damaged("its applier failed".into()));
@@ -535,7 +535,7 @@ impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             tracing::error!(db = %self.0.id, "the applier of a database panicked");
-            self.0.poisoned();
+            self.0.on_panic();
         }
     }
 }

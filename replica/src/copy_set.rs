@@ -142,9 +142,9 @@ mod tests {
     use crate::sources::Sources;
 
     /// A thread pool that queues jobs and never runs them, so that no applier makes progress.
-    struct Busy(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
+    struct StalledThreads(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
 
-    impl Threads for Busy {
+    impl Threads for StalledThreads {
         fn run(&self, job: Box<dyn FnOnce() + Send>) {
             self.0.lock().push(job);
         }
@@ -155,7 +155,7 @@ mod tests {
             listeners: Arc::default(),
             directory,
             options: Default::default(),
-            threads: Arc::new(Busy(Mutex::default())),
+            threads: Arc::new(StalledThreads(Mutex::default())),
             runtime: Handle::current(),
             metrics: Default::default(),
             children: Children::new(&mut Registry::default()),

@@ -44,11 +44,11 @@ use tidemark_protocol::{CatalogueEntry, DatabaseId, Epoch, LocalId, Position};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(crate) use self::lookup::{Kept, keep};
+pub(crate) use self::lookup::{CopyGuard, keep};
 use self::misses::Misses;
-pub(crate) use self::placing::{arriving, departed};
+pub(crate) use self::placing::{on_listed, on_unlisted};
 use self::settings::Settings;
-use self::table::{Held, Table};
+use self::table::{OnDemandCopy, Table};
 pub(crate) use self::upkeep::{prepare, run};
 use crate::copy::DatabaseCopy;
 
@@ -67,7 +67,7 @@ pub(crate) struct Demand {
 const RESTRICTIONS_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A copy that may be read.
-pub(crate) struct Serving {
+pub(crate) struct ReadableCopy {
     pub(crate) copy: Arc<DatabaseCopy>,
     /// The catalogue, or as much of it as reads need.
     pub(crate) catalogue: Arc<Catalogue>,
@@ -80,37 +80,37 @@ impl Demand {
         self.is_loaded.load(Ordering::Acquire)
     }
 
-    /// Calls `look` with the catalogue entry of this name or UUID, if its copy serves reads.
+    /// Calls `inspect` with the catalogue entry of this name or UUID, if its copy serves reads.
     pub(crate) fn find<R>(
         &self,
         name_or_id: &str,
-        look: impl FnOnce(&CatalogueEntry) -> R,
+        inspect: impl FnOnce(&CatalogueEntry) -> R,
     ) -> Option<R> {
         let table = self.table.read();
         let held = table.find(name_or_id).filter(|held| held.serves())?;
-        Some(look(&held.listing.entry))
+        Some(inspect(&held.listing.entry))
     }
 
     /// Returns the copy with this UUID if it serves reads, and updates its last-read time.
-    pub(crate) fn read(&self, uuid: DatabaseId) -> Option<Serving> {
+    pub(crate) fn read(&self, uuid: DatabaseId) -> Option<ReadableCopy> {
         let table = self.table.read();
         let held = table.of_uuid(uuid).filter(|held| held.serves())?;
         let followed = held.followed.as_ref()?;
         held.read.set(Instant::now());
-        Some(Serving {
+        Some(ReadableCopy {
             copy: Arc::clone(&followed.copy),
             catalogue: Arc::clone(&followed.catalogue),
             listed_in: Some(held.listing.position.epoch),
         })
     }
 
-    /// Calls `look` with the entry that has this UUID.
+    /// Calls `inspect` with the entry that has this UUID.
     pub(crate) fn entry<R>(
         &self,
         uuid: DatabaseId,
-        look: impl FnOnce(&CatalogueEntry) -> R,
+        inspect: impl FnOnce(&CatalogueEntry) -> R,
     ) -> Option<R> {
-        Some(look(&self.table.read().of_uuid(uuid)?.listing.entry))
+        Some(inspect(&self.table.read().of_uuid(uuid)?.listing.entry))
     }
 
     /// Returns a database's token restrictions, and queues a refresh if they are old. A source announces changes, but a disconnected
@@ -191,9 +191,7 @@ impl Demand {
 
     /// Handles `Dropped` from an accepted source: the copy stops serving reads, and its listing is fetched again.
     pub(crate) fn dropped(&self, id: LocalId) {
-        self.check(id, |held| {
-            (held.is_doubted, held.was_dropped) = (true, true)
-        });
+        self.check(id, |held| (held.is_stale, held.was_dropped) = (true, true));
     }
 
     /// Queues a refresh of the listing with this local id.
@@ -201,12 +199,12 @@ impl Demand {
         self.check(id, |_| ());
     }
 
-    fn check(&self, id: LocalId, note: impl FnOnce(&mut Held)) {
+    fn check(&self, id: LocalId, note: impl FnOnce(&mut OnDemandCopy)) {
         let mut table = self.table.write();
         if let Some(held) = table.get_mut(id) {
             note(held);
             let uuid = held.listing.entry.uuid;
-            table.checks.urgently(uuid);
+            table.checks.push_urgent(uuid);
             self.work.notify_one();
         }
     }

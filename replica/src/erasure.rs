@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use tidemark_host::data_directory::{SET_ASIDE, copy_in};
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::erasure::{Erasure, Remains};
 use tidemark_protocol::{Failure, LocalId};
 
@@ -35,9 +35,9 @@ pub(crate) async fn remove_remains(
 
 /// Deletes the set-aside copies of these databases. Returns whether any of them still has a regular copy.
 fn remove_set_aside(data: &DiskPath, ids: &[LocalId]) -> io::Result<bool> {
-    for folder in if_there(data.join(SET_ASIDE).list())?.unwrap_or_default() {
+    for folder in if_exists(data.join(SET_ASIDE).list())?.unwrap_or_default() {
         for id in ids {
-            if_there(copy_in(&folder, *id).remove_dir_all())?;
+            if_exists(copy_in(&folder, *id).remove_dir_all())?;
         }
     }
     let mut copies = ids.iter().map(|id| copy_in(data, *id));

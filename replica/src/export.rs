@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::config::WAKE_WAIT;
 use crate::copy::{DatabaseCopy, OpenCopy};
-use crate::demand::Serving;
+use crate::demand::ReadableCopy;
 use crate::state::ReplicaState;
 
 /// Exports this replica's current state of a database to `output`.
@@ -22,8 +22,8 @@ pub(crate) async fn export(
     output: DumpOutput,
 ) -> Result<Exported, Failure> {
     let (until, limit) = (Instant::from_std(call.expires), call.limit);
-    let is_fed = |serving: &Serving| !serving.copy.freshness().is_refused;
-    let Some(Serving {
+    let is_fed = |serving: &ReadableCopy| !serving.copy.freshness().is_refused;
+    let Some(ReadableCopy {
         copy, catalogue, ..
     }) = state.serving(database).filter(is_fed)
     else {

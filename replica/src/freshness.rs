@@ -103,13 +103,13 @@ impl FreshnessProbes {
     fn send(&self, is_urgent: bool) {
         let mut state = self.state.lock();
         let now = Instant::now();
-        let lately = state
+        let is_too_soon = state
             .asked_at
             .is_some_and(|at| now - at < PROBE_INTERVAL_MIN);
         let Some(outbox) = state.outbox.clone() else {
             return;
         };
-        if lately {
+        if is_too_soon {
             return;
         }
         if state.unanswered.len() >= UNANSWERED_MAX {
@@ -129,7 +129,7 @@ impl FreshnessProbes {
     }
 
     /// Sends a probe, unless the answer to an earlier one is about to arrive.
-    pub(crate) fn ask_if_none_is_due(&self) {
+    pub(crate) fn probe_if_needed(&self) {
         let state = self.state.lock();
         let round_trip = state.round_trip.unwrap_or(PROBE_EVERY);
         let is_prompt = |stamp: u64| stamp % 2 == 1 || !state.is_child();
@@ -172,10 +172,10 @@ impl FreshnessProbes {
         let took = at.elapsed();
         state.proof = Some(Proof { connection, at });
         state.latest = took;
-        let believed = state
+        let estimate = state
             .round_trip
             .map(|round_trip| round_trip + round_trip / TRIP_GROWTH);
-        state.round_trip = Some(believed.map_or(took, |round_trip| round_trip.min(took)));
+        state.round_trip = Some(estimate.map_or(took, |round_trip| round_trip.min(took)));
         let stamp = stamp.min(state.next);
         drop(state);
         self.answers.send_replace(stamp);

@@ -23,7 +23,7 @@ use crate::freshness::Behind;
 use crate::state::ReplicaState;
 
 /// Fails if clients should go to another node.
-pub(crate) fn keeps_up(state: &ReplicaState) -> Result<(), Failure> {
+pub(crate) fn check_lag(state: &ReplicaState) -> Result<(), Failure> {
     // Without a source for this long, the cell may be down, so stay ready. A brief disconnect does not count.
     if state.own.disconnected_for() > SUCCESSOR_WAIT {
         return Ok(());

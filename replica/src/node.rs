@@ -9,9 +9,9 @@ use async_trait::async_trait;
 use tidemark_catalogue::count_commits;
 use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::catalogue::CatalogueEntry;
-use tidemark_protocol::cluster::Counted;
+use tidemark_protocol::cluster::CommitScope;
 use tidemark_protocol::node::{
-    DatabaseInfo, DatabaseList, DatabaseStatus, ListDatabases, NodeStatus, Performed,
+    DatabaseInfo, DatabaseList, DatabaseStatus, ListDatabases, NodeStatus, OperationResult,
     RefusedSource, RevokedToken, Role, Verification,
 };
 use tidemark_protocol::placement::CellId;
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use crate::config::{SUCCESSOR_WAIT, WAKE_WAIT};
 use crate::copy::DatabaseCopy;
-use crate::demand::Serving;
+use crate::demand::ReadableCopy;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
 use crate::{erasure, export, lag, read};
@@ -45,7 +45,7 @@ impl Sql for Replica {
 #[async_trait]
 impl Admin for Replica {
     #[allow(clippy::wildcard_enum_match_arm)] // A new operation is the leader's.
-    async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure> {
+    async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure> {
         Ok(match operation {
             Operation::Verify(database) => self.verify_copy(database).await?.into(),
             Operation::Export(database, options, output) => {
@@ -66,7 +66,7 @@ impl Lists for Replica {
         let Some(entry) = find(&self.state, name_or_id, CatalogueEntry::clone) else {
             return Ok(None);
         };
-        if let Some(Serving {
+        if let Some(ReadableCopy {
             copy, catalogue, ..
         }) = self.state.serving(entry.uuid)
         {
@@ -164,20 +164,20 @@ impl Lists for Replica {
         }
     }
 
-    async fn commits(&self, counted: Counted<'_>) -> u64 {
+    async fn commits(&self, counted: CommitScope<'_>) -> u64 {
         let state = &*self.state;
         let total = state.resources.commits.load(Ordering::Relaxed);
         let seq = |copy: Arc<DatabaseCopy>| Some(copy.with_status(|status| status.position)?.seq.0);
         let of_id = |id| state.copy(id).and_then(seq);
         let on_demand = match counted {
-            Counted::All => 0,
-            Counted::Listed(all) => {
+            CommitScope::All => 0,
+            CommitScope::Listed(all) => {
                 return all
                     .iter()
                     .filter_map(|uuid| state.copy_by_uuid(*uuid).and_then(seq))
                     .sum();
             }
-            Counted::Matching(matches) => {
+            CommitScope::Matching(matches) => {
                 let followed = state.demand.followed().into_iter();
                 followed
                     .filter(|entry| matches(entry.uuid, &entry.name))
@@ -273,8 +273,8 @@ impl Health for Replica {
         SUCCESSOR_WAIT.saturating_sub(self.state.own.disconnected_for())
     }
 
-    fn keeps_up(&self) -> Result<(), Failure> {
-        lag::keeps_up(&self.state)
+    fn check_lag(&self) -> Result<(), Failure> {
+        lag::check_lag(&self.state)
     }
 
     fn ready(&self) -> Result<(), Failure> {
@@ -305,26 +305,26 @@ impl Replica {
     }
 }
 
-/// Calls `look` with a database's entry, from the catalogue or else from an on-demand copy that serves reads.
+/// Calls `inspect` with a database's entry, from the catalogue or else from an on-demand copy that serves reads.
 fn find<R>(
     state: &ReplicaState,
     name_or_id: &str,
-    look: impl Fn(&CatalogueEntry) -> R,
+    inspect: impl Fn(&CatalogueEntry) -> R,
 ) -> Option<R> {
     let listed = state
         .catalogue()
-        .and_then(|catalogue| catalogue.find(name_or_id).map(&look));
-    listed.or_else(|| state.demand.find(name_or_id, look))
+        .and_then(|catalogue| catalogue.find(name_or_id).map(&inspect));
+    listed.or_else(|| state.demand.find(name_or_id, inspect))
 }
 
-/// Calls `look` with the catalogue's entry for a UUID.
+/// Calls `inspect` with the catalogue's entry for a UUID.
 fn listed<R>(
     state: &ReplicaState,
     uuid: DatabaseId,
-    look: impl FnOnce(&CatalogueEntry) -> R,
+    inspect: impl FnOnce(&CatalogueEntry) -> R,
 ) -> Option<R> {
     let catalogue = state.catalogue()?;
-    catalogue.owned(catalogue.local(uuid)).map(look)
+    catalogue.owned(catalogue.local(uuid)).map(inspect)
 }
 
 /// Combines catalogue entries with the sizes of the local copies. A copy that was never opened counts as empty.

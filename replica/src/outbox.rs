@@ -26,7 +26,7 @@ pub(crate) struct Outbox {
     pub(crate) takes_children: bool,
     /// The source's identity, or `None` if its version sends no `Introduction`.
     pub(crate) source: Option<Welcome>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<Queues>,
     filled: Notify,
     broken: CancellationToken,
     ended: CancellationToken,
@@ -42,7 +42,7 @@ pub(crate) struct Welcome {
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct Queues {
     echo: Option<u64>,
     controls: VecDeque<ReplicaMessage>,
     /// The newest probe. It is sent after the control messages and the list of children, because it covers them.
@@ -52,7 +52,7 @@ struct Waiting {
     children: (Vec<ReplicaStatus>, bool),
     confirmations: HashMap<LocalId, Position>,
     /// The first protocol error, for which the connection must end.
-    complaint: Option<String>,
+    violation: Option<String>,
     /// A database whose local state the source lacks.
     lacking: Option<LocalId>,
 }
@@ -131,11 +131,11 @@ impl Outbox {
     }
 
     /// Reports that the source broke the protocol, which closes the connection.
-    pub(crate) fn protocol_error(&self, complaint: impl Into<String>) {
+    pub(crate) fn protocol_error(&self, violation: impl Into<String>) {
         self.waiting
             .lock()
-            .complaint
-            .get_or_insert_with(|| complaint.into());
+            .violation
+            .get_or_insert_with(|| violation.into());
         self.broken.cancel();
     }
 
@@ -153,7 +153,7 @@ impl Outbox {
     /// Resolves with the first protocol error.
     pub(crate) async fn broken(&self) -> String {
         self.broken.cancelled().await;
-        self.waiting.lock().complaint.clone().unwrap_or_default()
+        self.waiting.lock().violation.clone().unwrap_or_default()
     }
 
     /// Signals that the connection is over.
@@ -162,7 +162,7 @@ impl Outbox {
     }
 
     /// Returns a token that is cancelled when the connection is over.
-    pub(crate) fn ending(&self) -> CancellationToken {
+    pub(crate) fn end_token(&self) -> CancellationToken {
         self.ended.clone()
     }
 
@@ -206,7 +206,7 @@ impl Outbox {
         Some(ReplicaMessage::Applied { confirmations })
     }
 
-    fn put<R>(&self, change: impl FnOnce(&mut Waiting) -> R) {
+    fn put<R>(&self, change: impl FnOnce(&mut Queues) -> R) {
         change(&mut self.waiting.lock());
         self.filled.notify_one();
     }

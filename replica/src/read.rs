@@ -23,11 +23,11 @@ use tidemark_replication::read::{self, Declined, LocalCopy, Readers, Ready, Targ
 use tokio::time::{sleep_until, timeout_at};
 use tracing::Instrument;
 
-use self::decision::{Decision, Miss, Requirement, decide, shortfall};
+use self::decision::{Decision, Miss, Requirement, check_position, decide};
 use crate::config::{INLINE_STEPS_MAX, SUCCESSOR_WAIT};
 use crate::copy::{Command, DatabaseCopy, OpenCopy};
 use crate::copy_status::Status;
-use crate::demand::Serving;
+use crate::demand::ReadableCopy;
 use crate::freshness::Forecast;
 use crate::sabotage;
 use crate::state::ReplicaState;
@@ -39,7 +39,7 @@ const RECHECK_EVERY: Duration = Duration::from_millis(10);
 struct ReplicaCopy<'a> {
     state: &'a ReplicaState,
     copy: Arc<DatabaseCopy>,
-    /// See [`Serving::listed_in`].
+    /// See [`ReadableCopy::listed_in`].
     listed_in: Option<Epoch>,
     /// The oldest state that the read accepts.
     wanted: Option<Position>,
@@ -71,7 +71,7 @@ async fn answer(state: &ReplicaState, request: &mut Execute) -> Result<Answer, D
     if let Some(why) = read::needs_leader(request) {
         return Err(Declined::Forward(why));
     }
-    let Some(Serving {
+    let Some(ReadableCopy {
         copy,
         catalogue,
         listed_in,
@@ -188,7 +188,7 @@ impl LocalCopy for ReplicaCopy<'_> {
         let kind = match &error {
             ReadError::NotReadOnly { .. } => return Declined::Forward(Why::Write),
             ReadError::Sql(error) => {
-                if error.blames_the_file() {
+                if error.is_file_error() {
                     self.copy.send(Command::Verify);
                     return self.damaged(request, &error.message);
                 }
@@ -223,7 +223,7 @@ impl LocalCopy for ReplicaCopy<'_> {
     }
 
     async fn check(&self, request: &Execute, position: Position) -> Result<(), Declined> {
-        if let Some(miss) = shortfall(position, self.wanted, request.on_miss) {
+        if let Some(miss) = check_position(position, self.wanted, request.on_miss) {
             // The copy was replaced between the wait and the read.
             tracing::warn!(db = %self.id(), %position, wanted = ?self.wanted, "read went back");
             return Err(self.refused(request, miss));
@@ -335,18 +335,18 @@ impl ReplicaCopy<'_> {
                 }
             }
             if bounded {
-                probes.ask_if_none_is_due();
+                probes.probe_if_needed();
             }
             let now = Instant::now();
             if now >= until {
                 break;
             }
             // Wake up periodically even without events, because the expected wait grows while nothing arrives.
-            let look = until.min(now + RECHECK_EVERY);
+            let recheck = until.min(now + RECHECK_EVERY);
             tokio::select! {
                 changed = status.changed() => if changed.is_err() { break },
                 _ = answers.changed() => {}
-                () = sleep_until(look.into()) => {}
+                () = sleep_until(recheck.into()) => {}
             }
         }
         let decision = match lacks_handles && self.copy.with_status(Status::asleep) {

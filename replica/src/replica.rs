@@ -11,14 +11,14 @@ use tidemark_directory::Directory;
 use tidemark_engine::{Options, close_idle_connections};
 use tidemark_host::budget::{Excess, Scan};
 use tidemark_host::data_directory::DATABASES;
-use tidemark_host::{DiskPath, Environment, TaskFailure, Tasks, if_there, on_thread};
+use tidemark_host::{DiskPath, Environment, TaskFailure, Tasks, if_exists, on_thread};
 use tidemark_protocol::LocalId;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
+use crate::catalogue_reader::{read_catalogue_once, watch_catalogue};
 use crate::cell_stream::CellStream;
 use crate::children::Children;
 use crate::config::ReplicaConfig;
@@ -94,7 +94,7 @@ impl Replica {
             let databases = databases.clone();
             move || {
                 databases.create_dir_all()?;
-                if_there(directory.join(SCRATCH).remove_dir_all()).map(drop)
+                if_exists(directory.join(SCRATCH).remove_dir_all()).map(drop)
             }
         };
         let directory = config.directory.clone();
@@ -159,7 +159,7 @@ impl Replica {
         if let Some(copy) = state.catalogue_copy.clone() {
             replica.spawn(
                 "follow the catalogue",
-                keep_catalogue(shared(), copy, stop()),
+                watch_catalogue(shared(), copy, stop()),
             );
         }
         replica.spawn("keep copies on demand", demand::run(shared()));

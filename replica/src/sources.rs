@@ -154,7 +154,7 @@ impl Sources {
         }
         state.all = all;
         state.voters = voters;
-        self.forward_to_named(&mut state);
+        self.update_leader_route(&mut state);
     }
 
     pub(crate) fn voters(&self) -> Vec<(NodeId, String)> {
@@ -166,10 +166,10 @@ impl Sources {
         let mut state = self.state.lock();
         state.silent = None;
         state.parent = Some((parent.url.clone(), leader));
-        self.forward_to_named(&mut state);
+        self.update_leader_route(&mut state);
     }
 
-    fn forward_to_named(&self, state: &mut State) {
+    fn update_leader_route(&self, state: &mut State) {
         let leader = state.parent.as_ref().map(|(_, leader)| *leader);
         // Keep the current route if it is known to reach the leader.
         let is_alone = state.voters.len() == 1 && state.all == [state.source.clone()];
@@ -194,7 +194,7 @@ impl Sources {
     }
 
     /// Whether there is more than one node to try.
-    pub(crate) fn several(&self) -> bool {
+    pub(crate) fn has_several(&self) -> bool {
         self.state.lock().all.len() > 1
     }
 

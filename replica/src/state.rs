@@ -20,7 +20,7 @@ use crate::cell_stream::{CellStream, StreamUse};
 use crate::config::ReplicaConfig;
 use crate::copy::{Command, DatabaseCopy};
 use crate::copy_set::CopySet;
-use crate::demand::{self, Demand, Serving};
+use crate::demand::{self, Demand, ReadableCopy};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 use crate::resources::Resources;
@@ -118,11 +118,11 @@ impl ReplicaState {
     }
 
     /// Returns the copy that answers the reads of a UUID.
-    pub(crate) fn serving(&self, uuid: DatabaseId) -> Option<Serving> {
+    pub(crate) fn serving(&self, uuid: DatabaseId) -> Option<ReadableCopy> {
         let listed = self.catalogue().and_then(|catalogue| {
             let copy = self.copy(catalogue.local(uuid))?;
             let is_listed = copy.stream().holds_catalogue && uuid != DatabaseId::CATALOGUE;
-            is_listed.then_some(Serving {
+            is_listed.then_some(ReadableCopy {
                 copy,
                 catalogue,
                 listed_in: None,
@@ -286,17 +286,17 @@ impl ReplicaState {
                 self.set_cells(catalogue.cells());
                 for copy in self.copies_of(&self.own) {
                     if copy.id() != LocalId::CATALOGUE {
-                        self.place(copy.id(), catalogue.get(copy.id()));
+                        self.reconcile_copy(copy.id(), catalogue.get(copy.id()));
                     }
                 }
                 for entry in catalogue.entries() {
-                    self.place(entry.id, Some(entry));
+                    self.reconcile_copy(entry.id, Some(entry));
                 }
                 *self.catalogue.write() = Some(Arc::new(catalogue));
             }
             CatalogueReading::Changes(changes) => {
                 for (id, entry) in changes.databases() {
-                    self.place(id, entry);
+                    self.reconcile_copy(id, entry);
                 }
                 match &mut *self.catalogue.write() {
                     Some(catalogue) => Arc::make_mut(catalogue).apply(&changes),
@@ -311,11 +311,11 @@ impl ReplicaState {
     }
 
     /// Adds or removes one copy, according to its entry in the next catalogue.
-    fn place(&self, id: LocalId, entry: Option<&CatalogueEntry>) {
+    fn reconcile_copy(&self, id: LocalId, entry: Option<&CatalogueEntry>) {
         let has_cells = self.directory.has_cells();
         if let Some(entry) = entry.filter(|entry| self.may_hold(entry)) {
             if entry.moves > 0 || has_cells {
-                demand::arriving(self, entry);
+                demand::on_listed(self, entry);
             }
             let is_new = self.catalogue.read().is_some();
             self.copy_set.add(&self.own, id, is_new);
@@ -323,7 +323,7 @@ impl ReplicaState {
             let uuid = self
                 .catalogue()
                 .map_or(id.uuid_if_first(), |before| before.uuid_of(id));
-            demand::departed(self, id, uuid);
+            demand::on_unlisted(self, id, uuid);
         } else {
             self.copy_set.delete(id);
         }

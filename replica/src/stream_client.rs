@@ -77,24 +77,24 @@ pub(crate) struct StreamClient {
     connections: u64,
 }
 
-enum Ended {
+enum ConnectionEnd {
     Lost(ConnectionError),
     /// The source had gone quiet, and another node has accepted this replica.
-    Succeeded(Box<OpenStream>),
+    NewLeader(Box<OpenStream>),
     /// A parent that is preferred over the current source has accepted this replica.
-    Returned(Box<OpenStream>),
+    BetterParent(Box<OpenStream>),
 }
 
 /// The timeouts for receiving nothing from the source.
 #[derive(Clone, Copy)]
-struct Silence {
+struct IdleTimeouts {
     /// After this time the client also tries other nodes.
     suspect_after: Duration,
     /// After this time the client closes the connection.
     max: Duration,
 }
 
-impl Silence {
+impl IdleTimeouts {
     /// Waits for a message for as long as bytes arrive. Sets `quiet` while none do.
     async fn wait(
         self,
@@ -108,13 +108,13 @@ impl Silence {
                 return message;
             }
             quiet.send_replace(true);
-            let before = read.moved();
-            let heard = timeout(self.max - self.suspect_after, &mut message).await;
-            if heard.is_err() && read.moved() == before {
+            let before = read.total();
+            let outcome = timeout(self.max - self.suspect_after, &mut message).await;
+            if outcome.is_err() && read.total() == before {
                 return Err(ConnectionError::Silent { silence: self.max });
             }
             quiet.send_replace(false);
-            if let Ok(message) = heard {
+            if let Ok(message) = outcome {
                 return message;
             }
         }
@@ -153,7 +153,7 @@ impl StreamClient {
         loop {
             let url = source.source.url.clone();
             source = match self.connection(source, &mut backoff).await {
-                Ended::Succeeded(successor) => {
+                ConnectionEnd::NewLeader(successor) => {
                     self.state.metrics().disconnect("silent");
                     tracing::warn!(
                         upstream = url,
@@ -161,8 +161,8 @@ impl StreamClient {
                     );
                     *successor
                 }
-                Ended::Returned(parent) => *parent,
-                Ended::Lost(error) => {
+                ConnectionEnd::BetterParent(parent) => *parent,
+                ConnectionEnd::Lost(error) => {
                     let reason = tidemark_protocol::with_causes(&error);
                     tracing::warn!(upstream = url, reason, "cannot replicate");
                     let pause = self.record_failure(&url, &error, &mut backoff);
@@ -173,7 +173,7 @@ impl StreamClient {
     }
 
     /// Runs one connection, from the source's `Welcome` until it ends.
-    async fn connection(&mut self, opened: OpenStream, backoff: &mut Backoff) -> Ended {
+    async fn connection(&mut self, opened: OpenStream, backoff: &mut Backoff) -> ConnectionEnd {
         let OpenStream {
             source,
             node,
@@ -184,14 +184,14 @@ impl StreamClient {
             socket,
             mut decoder,
             heartbeat,
-            asks,
+            has_probes,
             resumes,
             takes_children,
             read,
             written,
         } = opened;
         if let Err(error) = self.accept(&source, term, restore, introduction).await {
-            return Ended::Lost(error);
+            return ConnectionEnd::Lost(error);
         }
         if let Some(voters) = decoder.voters.take() {
             self.stream.sources.set_voters(voters);
@@ -201,7 +201,7 @@ impl StreamClient {
             ..source
         };
         let slack = self.state.config.silence_slack;
-        let silence = Silence {
+        let silence = IdleTimeouts {
             suspect_after: heartbeat + slack / 2,
             max: heartbeat * HEARTBEATS_MISSED_MAX + slack,
         };
@@ -222,7 +222,7 @@ impl StreamClient {
         }
         self.stream.heartbeat.set(Instant::now());
         self.state.connected(&self.stream, &outbox, region);
-        if asks {
+        if has_probes {
             self.stream.probes.begin(&outbox);
         }
         let _guard = DisconnectGuard {
@@ -235,15 +235,15 @@ impl StreamClient {
         let unanswered = self.unanswered(read.clone());
         // Dropping either half in the middle is safe: the connection ends with it.
         tokio::select! {
-            error = self.read((stream, decoder), &outbox, (silence, read, quiet), backoff) => Ended::Lost(error),
-            error = write(sink, &outbox, silence.max, &written) => Ended::Lost(error),
-            complaint = outbox.broken() => Ended::Lost(match outbox.lacking() {
+            error = self.read((stream, decoder), &outbox, (silence, read, quiet), backoff) => ConnectionEnd::Lost(error),
+            error = write(sink, &outbox, silence.max, &written) => ConnectionEnd::Lost(error),
+            problem = outbox.broken() => ConnectionEnd::Lost(match outbox.lacking() {
                 Some(database) => ConnectionError::Lacks { database },
-                None => ConnectionError::Protocol(complaint),
+                None => ConnectionError::Protocol(problem),
             }),
-            successor = self.successor(&source, is_quiet), if !source.is_parent => Ended::Succeeded(Box::new(successor)),
-            parent = self.better_parent(&source) => Ended::Returned(Box::new(parent)),
-            error = unanswered, if source.is_parent => Ended::Lost(error),
+            successor = self.successor(&source, is_quiet), if !source.is_parent => ConnectionEnd::NewLeader(Box::new(successor)),
+            parent = self.better_parent(&source) => ConnectionEnd::BetterParent(Box::new(parent)),
+            error = unanswered, if source.is_parent => ConnectionEnd::Lost(error),
             never = self.ask(&source) => match never {},
         }
     }
@@ -286,7 +286,7 @@ impl StreamClient {
     async fn successor(&self, source: &Source, mut quiet: watch::Receiver<bool>) -> OpenStream {
         let sources = &self.stream.sources;
         loop {
-            if quiet.wait_for(|quiet| *quiet).await.is_err() || !sources.several() {
+            if quiet.wait_for(|quiet| *quiet).await.is_err() || !sources.has_several() {
                 // The connection has ended, or there is no other node.
                 return std::future::pending().await;
             }
@@ -317,7 +317,7 @@ impl StreamClient {
         &self,
         (mut stream, mut decoder): (SplitStream<Socket>, Decoder),
         outbox: &Arc<Outbox>,
-        (silence, read, quiet): (Silence, ByteCounter, watch::Sender<bool>),
+        (silence, read, quiet): (IdleTimeouts, ByteCounter, watch::Sender<bool>),
         backoff: &mut Backoff,
     ) -> ConnectionError {
         let mut yielded_at = 0;
@@ -331,7 +331,7 @@ impl StreamClient {
             if let Err(error) = received {
                 return error;
             }
-            let moved = read.moved() + decoder.unpacked_bytes();
+            let moved = read.total() + decoder.unpacked_bytes();
             if moved - yielded_at >= YIELD_BYTES {
                 yielded_at = moved;
                 tokio::task::yield_now().await;

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use tidemark_checker::{Asked, Check, Entry, History, Read, check, check_values};
+use tidemark_checker::{Check, Entry, Freshness, History, Read, check, check_values};
 use tidemark_protocol::Term;
 
 use crate::family::{COUNT, Family, ROW};
@@ -45,7 +45,7 @@ async fn replica_that_takes_an_old_term_is_found() {
     let history = History {
         reads: vec![Read {
             session: None,
-            asked: Asked::Anything,
+            asked: Freshness::Anything,
             invoked: Duration::ZERO,
             returned: Duration::ZERO,
             position: world.source.position(DB),

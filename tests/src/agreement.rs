@@ -40,8 +40,8 @@ pub(crate) async fn verified(nodes: &[&Node], deadline: Duration) {
             let database = if uuid == catalogue { CATALOGUE } else { &uuid };
             let found = node.api().verify(database).await;
             // The catalogue may advance in the background, for example when the home cell acknowledges a new database.
-            let has_gone_on = uuid == catalogue && found.position.seq > position.seq;
-            if !has_gone_on {
+            let has_advanced = uuid == catalogue && found.position.seq > position.seq;
+            if !has_advanced {
                 assert_eq!(found.position, position, "{uuid} on {}", node.name());
             }
             assert!(

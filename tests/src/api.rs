@@ -64,7 +64,7 @@ impl Api {
     }
 
     /// A client of a node of this build that uses TLS, and trusts the authorities in this file.
-    pub fn believing(base: &str, roots: &Path) -> Self {
+    pub fn with_roots(base: &str, roots: &Path) -> Self {
         let trust = Trust::file(roots.to_owned()).expect("a file of authorities");
         Self {
             described: true,

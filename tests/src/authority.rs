@@ -64,14 +64,14 @@ impl Authority {
     }
 
     /// Switches to a new authority, which signs all later certificates. Both the old and the new one are trusted.
-    pub fn hand_over(&mut self) {
+    pub fn rotate(&mut self) {
         let former = std::mem::replace(&mut self.issuer, issuer());
         let both = former.pem() + &self.issuer.pem();
         self.trust(&both);
     }
 
     /// Stops trusting the previous authority.
-    pub fn forget_former(&self) {
+    pub fn distrust_previous(&self) {
         self.trust(&self.issuer.pem());
     }
 

@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::{agreement, wait};
 
 /// The timeout of a status request to one node.
-const LOOK_WAIT: Duration = Duration::from_secs(1);
+const STATUS_WAIT: Duration = Duration::from_secs(1);
 
 /// The numbers of voters and replicas, and how they are connected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -239,7 +239,7 @@ impl Cell {
     }
 
     /// Marks voter `at` as removed, and kills its process if it still runs.
-    pub fn let_go(&mut self, at: usize) {
+    pub fn mark_removed(&mut self, at: usize) {
         self.voters[at].kill();
         self.gone.insert(at);
     }
@@ -258,7 +258,7 @@ impl Cell {
             async || {
                 let leader = self.leader().await;
                 let api = self.voters[leader].api();
-                let status = tokio::time::timeout(LOOK_WAIT, api.status());
+                let status = tokio::time::timeout(STATUS_WAIT, api.status());
                 let cell = status.await.ok()?.ok()?.cell?;
                 let voters = cell.members.iter().filter(|member| member.voter);
                 let voters: BTreeSet<_> = voters.map(|member| member.node.0).collect();
@@ -306,14 +306,14 @@ impl Cell {
 
     async fn leader_that(&self, what: &str, wanted: impl Fn(usize) -> bool) -> usize {
         wait::every(wait::STATUS_INTERVAL, what, wait::SOON, async || {
-            self.says_it_leads().await.filter(|at| wanted(*at))
+            self.current_leader().await.filter(|at| wanted(*at))
         })
         .await
     }
 
     /// The index of the voter that reports itself as leader now. If several do, the one with the highest term.
-    pub async fn says_it_leads(&self) -> Option<usize> {
-        says_it_leads(&self.voters).await
+    pub async fn current_leader(&self) -> Option<usize> {
+        current_leader(&self.voters).await
     }
 
     /// A Rust client of all nodes, which tries the node at index `first` first.
@@ -338,11 +338,11 @@ impl Cell {
     }
 }
 
-pub(crate) async fn says_it_leads(voters: &[Node]) -> Option<usize> {
+pub(crate) async fn current_leader(voters: &[Node]) -> Option<usize> {
     let mut leaders = Vec::new();
     for (at, voter) in voters.iter().enumerate() {
         // The timeout is for a paused process, which keeps its connections open and never responds.
-        let status = tokio::time::timeout(LOOK_WAIT, voter.api().status()).await;
+        let status = tokio::time::timeout(STATUS_WAIT, voter.api().status()).await;
         if let Ok(Ok(status)) = status {
             leaders.extend(status.leading.then_some((status.term, at)));
         }

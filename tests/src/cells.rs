@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tidemark_deploy::{Link, Relay};
 
 use crate::api::{Api, Reply};
-use crate::cell::says_it_leads;
+use crate::cell::current_leader;
 use crate::cluster::CLUSTER_SECRET;
 use crate::node::Node;
 use crate::{agreement, program, wait};
@@ -193,7 +193,7 @@ impl Cells {
     /// Waits until a voter leads the cell, and returns its index there.
     pub async fn leader(&self, cell: usize) -> usize {
         let what = format!("a voter leads cell {cell}");
-        let leads = async || says_it_leads(&self.voters[cell]).await;
+        let leads = async || current_leader(&self.voters[cell]).await;
         wait::every(wait::STATUS_INTERVAL, &what, wait::SOON, leads).await
     }
 

@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::{agreement, wait};
 
 /// The timeout of a status request to one node.
-const LOOK_WAIT: Duration = Duration::from_secs(1);
+const STATUS_WAIT: Duration = Duration::from_secs(1);
 
 /// The nodes by id, both members of the cell and those about to join.
 #[derive(Debug)]
@@ -121,7 +121,7 @@ impl ChangingCell {
     /// The cell as a node sees it, if it answers.
     pub async fn look(&self, id: u64) -> Option<CellStatus> {
         let api = self.nodes[&id].api();
-        let status = tokio::time::timeout(LOOK_WAIT, api.status()).await;
+        let status = tokio::time::timeout(STATUS_WAIT, api.status()).await;
         status.ok()?.ok()?.cell
     }
 
@@ -130,7 +130,7 @@ impl ChangingCell {
         wait::soon("a node leads", async || {
             let mut leaders = Vec::new();
             for (id, node) in &self.nodes {
-                let status = tokio::time::timeout(LOOK_WAIT, node.api().status()).await;
+                let status = tokio::time::timeout(STATUS_WAIT, node.api().status()).await;
                 if let Ok(Ok(status)) = status {
                     leaders.extend(status.leading.then_some((status.term, *id)));
                 }

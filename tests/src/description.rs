@@ -21,7 +21,7 @@ const LEFT_OUT: [&str; 4] = [
     "/console/",
 ];
 /// The statuses that the HTTP library itself returns, without a body, for malformed requests.
-const OF_THE_LIBRARY: [u16; 4] = [400, 413, 414, 431];
+const HTTP_PARSE_ERRORS: [u16; 4] = [400, 413, 414, 431];
 
 /// The OpenAPI description that nodes of this build serve.
 #[derive(Debug)]
@@ -123,15 +123,15 @@ impl Description {
 
     /// Validates a response against the description. The error describes the difference.
     pub fn check(&self, method: &Method, path: &str, reply: &Reply) -> Result<(), String> {
-        let said = self.compare(method, path, reply);
-        said.map_err(|why| format!("{method} {path}: {} {}: {why}", reply.status, reply.text))
+        let result = self.compare(method, path, reply);
+        result.map_err(|why| format!("{method} {path}: {} {}: {why}", reply.status, reply.text))
     }
 
     fn compare(&self, method: &Method, path: &str, reply: &Reply) -> Result<(), String> {
         if path == "/" || LEFT_OUT.iter().any(|left_out| path.starts_with(left_out)) {
             return Ok(());
         }
-        if OF_THE_LIBRARY.contains(&reply.status)
+        if HTTP_PARSE_ERRORS.contains(&reply.status)
             && reply.text.is_empty()
             && reply.header("content-type").is_none()
         {

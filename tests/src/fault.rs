@@ -46,7 +46,7 @@ impl Fault {
             Self::Kill => cell.voters[at].kill(),
             Self::Freeze => cell.voters[at].freeze(),
             Self::Isolate => cell.links.isolate(at),
-            Self::Deafen => cell.links.deafen_to_all(at),
+            Self::Deafen => cell.links.block_inbound(at),
             Self::Mute => cell.links.mute(at),
             Self::Slow => cell.links.set_link(at, Self::SLOW),
         }

@@ -74,4 +74,4 @@ pub use sessions::{Findings, Sessions};
 pub use stream_proxy::{Disruptions, StreamProxy};
 pub use tokens::{Claims, QueryClaim, SigningKey};
 pub use transfer_tool::TransferTool;
-pub use workload::{Carried, Epoch, Load, Workload};
+pub use workload::{ClientState, Epoch, Load, Workload};

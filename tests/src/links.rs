@@ -42,58 +42,58 @@ impl Links {
     }
 
     /// Starts relays from a replica to all voters, and returns their URLs.
-    pub(crate) async fn of_replica(&mut self, place: usize, voters: &[SocketAddr]) -> Vec<String> {
+    pub(crate) async fn of_replica(&mut self, index: usize, voters: &[SocketAddr]) -> Vec<String> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut urls = Vec::new();
         for (to, target) in voters.iter().enumerate() {
-            let seed = (1000 * (place + 1) + to) as u64;
+            let seed = (1000 * (index + 1) + to) as u64;
             let relay = Relay::start(any, *target, Link::default(), seed).await;
             let relay = relay.expect("start a relay on loopback");
             urls.push(format!("http://{}", relay.address()));
-            self.of_replicas.insert((place, to), relay);
+            self.of_replicas.insert((index, to), relay);
         }
         urls
     }
 
     /// Returns each other voter's index, and the URL through which this voter reaches it.
-    pub(crate) fn from(&self, place: usize) -> impl Iterator<Item = (usize, String)> {
+    pub(crate) fn from(&self, index: usize) -> impl Iterator<Item = (usize, String)> {
         let own = self
             .relays
             .iter()
-            .filter(move |((from, _), _)| *from == place);
+            .filter(move |((from, _), _)| *from == index);
         own.map(|((_, to), relay)| (*to, format!("http://{}", relay.address())))
     }
 
-    /// Blocks all traffic from `speaker` to `listener`, both requests and responses.
-    pub fn deafen(&self, listener: usize, speaker: usize) {
-        self.directions(listener, speaker)
+    /// Blocks all traffic from `sender` to `receiver`, both requests and responses.
+    pub fn block(&self, receiver: usize, sender: usize) {
+        self.directions(receiver, sender)
             .for_each(|(relay, direction)| relay.cut(direction));
     }
 
-    /// Blocks traffic from all other voters to `listener`.
-    pub fn deafen_to_all(&self, listener: usize) {
-        self.others(listener)
-            .for_each(|speaker| self.deafen(listener, speaker));
+    /// Blocks traffic from all other voters to `receiver`.
+    pub fn block_inbound(&self, receiver: usize) {
+        self.others(receiver)
+            .for_each(|sender| self.block(receiver, sender));
     }
 
-    /// Blocks traffic from `speaker` to all other voters.
-    pub fn mute(&self, speaker: usize) {
-        self.others(speaker)
-            .for_each(|listener| self.deafen(listener, speaker));
+    /// Blocks traffic from `sender` to all other voters.
+    pub fn mute(&self, sender: usize) {
+        self.others(sender)
+            .for_each(|receiver| self.block(receiver, sender));
     }
 
     /// Blocks all traffic between this voter and the others.
-    pub fn isolate(&self, place: usize) {
-        self.deafen_to_all(place);
-        self.mute(place);
+    pub fn isolate(&self, index: usize) {
+        self.block_inbound(index);
+        self.mute(index);
     }
 
     /// Sets the delay, jitter and bandwidth between this voter and the others.
-    pub fn set_link(&self, place: usize, link: Link) {
+    pub fn set_link(&self, index: usize, link: Link) {
         let own = self
             .relays
             .iter()
-            .filter(|((from, to), _)| *from == place || *to == place);
+            .filter(|((from, to), _)| *from == index || *to == index);
         own.for_each(|(_, relay)| relay.set_link(link));
     }
 
@@ -133,24 +133,24 @@ impl Links {
     }
 
     /// The request bytes that this voter has sent to all other voters so far. Responses are not counted.
-    pub fn sent_by(&self, place: usize) -> u64 {
-        let relays = self.others(place).map(|to| &self.relays[&(place, to)]);
+    pub fn sent_by(&self, index: usize) -> u64 {
+        let relays = self.others(index).map(|to| &self.relays[&(index, to)]);
         relays.map(|relay| relay.traffic().bytes_to_target).sum()
     }
 
-    fn others(&self, place: usize) -> impl Iterator<Item = usize> {
-        let own = self.relays.keys().filter(move |(from, _)| *from == place);
+    fn others(&self, index: usize) -> impl Iterator<Item = usize> {
+        let own = self.relays.keys().filter(move |(from, _)| *from == index);
         own.map(|(_, to)| *to)
     }
 
-    /// The relay directions that carry traffic from `speaker` to `listener`. Panics if there are no relays.
+    /// The relay directions that carry traffic from `sender` to `receiver`. Panics if there are no relays.
     fn directions(
         &self,
-        listener: usize,
-        speaker: usize,
+        receiver: usize,
+        sender: usize,
     ) -> impl Iterator<Item = (&Relay, Direction)> {
-        let asks = &self.relays[&(speaker, listener)];
-        let answers = &self.relays[&(listener, speaker)];
+        let asks = &self.relays[&(sender, receiver)];
+        let answers = &self.relays[&(receiver, sender)];
         [
             (asks, Direction::ToTarget),
             (answers, Direction::FromTarget),

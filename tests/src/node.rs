@@ -25,7 +25,7 @@ const LOG_LINES_SHOWN: usize = 60;
 /// The signal that ends a process when it aborts.
 const SIGABRT: i32 = 6;
 /// The environment variable that gives one encryption key to all nodes and commands of a run.
-const KEY_OF_ALL: &str = "TIDEMARK_DATA_KEY_FILE";
+const KEY_VARIABLE: &str = "TIDEMARK_DATA_KEY_FILE";
 const ENCRYPTED_HEADER_BYTES: usize = 4096;
 /// What nodes log.
 const LOG_FILTER: &str = "info,openraft=warn";
@@ -67,7 +67,7 @@ impl Node {
     /// A node that is not started yet. `directory` gets its data and, beside it, its log.
     pub fn new(name: &str, program: &Path, directory: &Path, arguments: Vec<String>) -> Self {
         // Install the TLS provider, for tests that build their own HTTP client.
-        tidemark_net::choose_cryptography();
+        tidemark_net::install_crypto_provider();
         Self {
             name: name.to_owned(),
             program: program.to_owned(),
@@ -131,7 +131,7 @@ impl Node {
 
     fn key(&self) -> Option<PathBuf> {
         let own = Some(self.key_file()).filter(|it| it.exists());
-        own.or_else(|| std::env::var_os(KEY_OF_ALL).map(PathBuf::from))
+        own.or_else(|| std::env::var_os(KEY_VARIABLE).map(PathBuf::from))
     }
 
     /// Returns the decrypted content of one of the node's files, and the offset at which it starts in the file.
@@ -181,7 +181,7 @@ impl Node {
     /// A plain HTTP client of the node.
     pub fn api(&self) -> Api {
         match &self.roots {
-            Some(roots) => Api::believing(&self.url(), roots),
+            Some(roots) => Api::with_roots(&self.url(), roots),
             None => Api::of_node(&self.url()),
         }
     }
@@ -231,7 +231,7 @@ impl Node {
             .stdout(log.try_clone().expect("a second handle of the log"))
             .stderr(log);
         // Do not inherit the developer's `TIDEMARK_*` settings, except the key for all nodes.
-        let is_foreign = |name: &str| name.starts_with("TIDEMARK_") && name != KEY_OF_ALL;
+        let is_foreign = |name: &str| name.starts_with("TIDEMARK_") && name != KEY_VARIABLE;
         for (variable, _) in std::env::vars().filter(|(name, _)| is_foreign(name)) {
             command.env_remove(variable);
         }
@@ -243,8 +243,8 @@ impl Node {
 
     /// Sets a fail point in the running process. Waits until the process has confirmed that, or has crashed.
     pub async fn set_point(&mut self, point: &Point) {
-        let heard = points::heard(point);
-        let times = |log: String| log.lines().filter(|line| *line == heard).count();
+        let ack_line = points::ack_line(point);
+        let times = |log: String| log.lines().filter(|line| *line == ack_line).count();
         let before = times(self.log());
         let stdin = self.stdin.as_mut().expect("a running node");
         writeln!(stdin, "{point}").expect("tell a running node");
@@ -270,19 +270,19 @@ impl Node {
     }
 
     /// Saves a copy of the node's files. The log is copied last, because it must never be behind the databases.
-    pub fn keep_disk(&self) {
+    pub fn save_disk(&self) {
         let kept = self.kept();
         std::fs::create_dir_all(&kept).expect("make a directory for the copy");
         for part in ["databases", "."] {
             let from = self.data().join(part);
             // Use `cp`, which tolerates files that appear or vanish meanwhile.
-            let told = Command::new("cp").arg("-an").arg(from).arg(&kept).output();
-            told.expect("run cp");
+            let result = Command::new("cp").arg("-an").arg(from).arg(&kept).output();
+            result.expect("run cp");
         }
     }
 
-    /// Restores a stopped node's files from `keep_disk`, as if no later write had reached the disk.
-    pub fn lose_since_kept(&self) {
+    /// Restores a stopped node's files from `save_disk`, as if no later write had reached the disk.
+    pub fn roll_back_disk(&self) {
         self.lose_disk();
         std::fs::rename(self.kept(), self.data()).expect("put the copy in place");
     }
@@ -415,12 +415,12 @@ impl Drop for Node {
 /// Sends a signal, by its name without `SIG`, to a process.
 pub fn signal(process: u32, name: &str) {
     // Use the shell's `kill`: the standard library can only send SIGKILL.
-    let told = Command::new("sh")
+    let result = Command::new("sh")
         .arg("-c")
         .arg(format!("kill -{name} {process}"))
         .status();
     assert!(
-        told.expect("run sh").success(),
+        result.expect("run sh").success(),
         "cannot send SIG{name} to {process}"
     );
 }

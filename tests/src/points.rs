@@ -89,6 +89,6 @@ pub(crate) fn crash_line(name: &str) -> String {
 }
 
 /// The line with which a node confirms that it has set a point.
-pub(crate) fn heard(point: &Point) -> String {
+pub(crate) fn ack_line(point: &Point) -> String {
     format!("told: {point}")
 }

@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 /// How often to check whether a process has exited.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A process group: a process and its descendants.
 #[derive(Debug)]
@@ -34,9 +34,9 @@ impl Group {
     }
 
     async fn end(&mut self) -> ExitStatus {
-        let mut looks = tokio::time::interval(LOOK_EVERY);
+        let mut polls = tokio::time::interval(POLL_INTERVAL);
         loop {
-            looks.tick().await;
+            polls.tick().await;
             if let Some(status) = self.ended() {
                 return status;
             }

@@ -76,7 +76,7 @@ pub struct Soak {
 
 impl Soak {
     /// Runs the soak test. The callback gets the report after every epoch, and at the end.
-    pub async fn run(self, told: impl Fn(&Report)) -> Report {
+    pub async fn run(self, on_report: impl Fn(&Report)) -> Report {
         let began = Instant::now();
         let report = Arc::new(Mutex::new(Report::of(&self)));
         let (sender, mut epochs) = tokio::sync::mpsc::channel(1);
@@ -87,14 +87,14 @@ impl Soak {
             tokio::task::spawn_blocking(move || runtime.block_on(self.work(began, report, sender)))
         };
         while let Some(()) = epochs.recv().await {
-            told(&report.lock());
+            on_report(&report.lock());
         }
         if let Err(ended) = work.await {
             report.lock().ended_early(ended);
         }
         let mut report = report.lock().clone();
         report.conclude(began.elapsed());
-        told(&report);
+        on_report(&report);
         report
     }
 

@@ -28,7 +28,7 @@ const FRAME_BYTES_MAX: usize = 512 << 20;
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 16 << 10;
 /// How many recent messages are kept for replay.
-const REMEMBERED_MAX: usize = 16;
+const RECENT_MAX: usize = 16;
 /// The first byte of an unfragmented binary WebSocket frame.
 const WHOLE_BINARY: u8 = 0x82;
 
@@ -66,7 +66,7 @@ pub struct StreamProxy {
 struct Shared {
     target: SocketAddr,
     seed: u64,
-    orders: watch::Sender<Orders>,
+    controls: watch::Sender<Controls>,
     accepted: AtomicU64,
     streams: AtomicU64,
     swapped: AtomicU64,
@@ -75,7 +75,7 @@ struct Shared {
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-struct Orders {
+struct Controls {
     /// Connections with a number below this are broken.
     severed_below: u64,
     /// Connections with a number below this are paused.
@@ -92,7 +92,7 @@ impl StreamProxy {
         let shared = Arc::new(Shared {
             target,
             seed,
-            orders: watch::Sender::default(),
+            controls: watch::Sender::default(),
             accepted: AtomicU64::new(0),
             streams: AtomicU64::new(0),
             swapped: AtomicU64::new(0),
@@ -115,31 +115,31 @@ impl StreamProxy {
     /// Sets the probability that a stream's message is disrupted.
     pub fn disrupt(&self, chance: f64) {
         self.shared
-            .orders
-            .send_modify(|orders| orders.chance = chance);
+            .controls
+            .send_modify(|controls| controls.chance = chance);
     }
 
     /// Closes all current connections.
     pub fn sever(&self) {
         let next = self.shared.accepted.load(Ordering::Relaxed);
         self.shared
-            .orders
-            .send_modify(|orders| orders.severed_below = next);
+            .controls
+            .send_modify(|controls| controls.severed_below = next);
     }
 
     /// Pauses all current connections until [`StreamProxy::release`]. New connections are not affected.
     pub fn hold(&self) {
         let next = self.shared.accepted.load(Ordering::Relaxed);
         self.shared
-            .orders
-            .send_modify(|orders| orders.held_below = next);
+            .controls
+            .send_modify(|controls| controls.held_below = next);
     }
 
     /// Resumes the paused connections, which deliver their data late.
     pub fn release(&self) {
         self.shared
-            .orders
-            .send_modify(|orders| orders.held_below = 0);
+            .controls
+            .send_modify(|controls| controls.held_below = 0);
     }
 
     /// How many WebSocket streams were opened so far.
@@ -181,7 +181,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         let number = shared.accepted.fetch_add(1, Ordering::Relaxed);
         let connection = Connection {
             number,
-            orders: shared.orders.subscribe(),
+            controls: shared.controls.subscribe(),
             shared: Arc::clone(&shared),
         };
         connections.spawn(connection.run(from));
@@ -191,15 +191,15 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 #[derive(Clone)]
 struct Connection {
     number: u64,
-    orders: watch::Receiver<Orders>,
+    controls: watch::Receiver<Controls>,
     shared: Arc<Shared>,
 }
 
 impl Connection {
     /// Forwards both directions until either ends. Nodes do not use half-open connections.
     async fn run(self, from: TcpStream) {
-        let mut orders = self.orders.clone();
-        let severed = orders.wait_for(|orders| self.number < orders.severed_below);
+        let mut controls = self.controls.clone();
+        let severed = controls.wait_for(|controls| self.number < controls.severed_below);
         let carried = async {
             let to = TcpStream::connect(self.shared.target).await?;
             from.set_nodelay(true)?;
@@ -223,8 +223,8 @@ impl Connection {
         let number = self.number;
         // An error means that the proxy was dropped, which also aborts this task.
         let _ = self
-            .orders
-            .wait_for(|orders| number >= orders.held_below)
+            .controls
+            .wait_for(|controls| number >= controls.held_below)
             .await;
     }
 
@@ -286,7 +286,7 @@ impl Connection {
         let mut passed = VecDeque::new();
         loop {
             while let Some(frame) = next_frame(&mut buffer)? {
-                let chance = self.orders.borrow().chance;
+                let chance = self.controls.borrow().chance;
                 let whole = frame.first() == Some(&WHOLE_BINARY);
                 let disruption = (whole && kept.is_none() && random.f64() < chance)
                     .then(|| {
@@ -294,7 +294,7 @@ impl Connection {
                     })
                     .flatten();
                 if whole {
-                    passed.truncate(REMEMBERED_MAX - 1);
+                    passed.truncate(RECENT_MAX - 1);
                     passed.push_front(frame.clone());
                 }
                 let shared = Arc::clone(&self.shared);

@@ -83,12 +83,12 @@ pub struct Epoch {
     /// The epoch's number, from 0.
     pub number: u32,
     /// Each client's state from the previous epoch, by its number. A client without one starts afresh.
-    pub carried: Vec<Carried>,
+    pub carried: Vec<ClientState>,
 }
 
 /// The state that a client keeps from one epoch to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Carried {
+pub struct ClientState {
     /// How many values the client has used. None is reused.
     pub written: u64,
     /// The newest bookmark of the client's session.
@@ -100,7 +100,7 @@ pub struct Carried {
 pub struct Workload {
     recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
-    clients: JoinSet<(u32, Carried)>,
+    clients: JoinSet<(u32, ClientState)>,
     epoch: u32,
 }
 
@@ -368,9 +368,9 @@ pub(crate) async fn agreed_rows(nodes: &[&Node], epoch: u32) -> Vec<Entry> {
 
 /// Panics if the history contradicts the final rows.
 pub(crate) fn assert_sound(history: &History, rows: &[Entry]) {
-    let told = check(history, rows).into_iter().map(|one| one.to_string());
+    let found = check(history, rows).into_iter().map(|one| one.to_string());
     let values = check_values(history, rows).into_iter();
-    let violations: Vec<_> = told.chain(values.map(|one| one.to_string())).collect();
+    let violations: Vec<_> = found.chain(values.map(|one| one.to_string())).collect();
     let shown = &violations[..violations.len().min(SHOWN_MAX)];
     assert!(
         violations.is_empty(),

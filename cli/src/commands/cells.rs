@@ -152,7 +152,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     };
     let voters = Voters::new(&access)?;
     let report: Option<Vec<String>> =
-        during("waiting for the cells", voters.ask(&operation)).await?;
+        during("waiting for the cells", voters.request(&operation)).await?;
     for line in report.into_iter().flatten().chain([done]) {
         writeln!(terminal::stdout(), "{line}")?;
     }
@@ -161,7 +161,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 async fn list(voters: &Voters, json: bool) -> anyhow::Result<()> {
     let cells: Vec<CellSummary> =
-        during("waiting for the cells", voters.ask(&Operation::List)).await?;
+        during("waiting for the cells", voters.request(&Operation::List)).await?;
     let mut out = terminal::stdout();
     if json {
         return Ok(writeln!(out, "{}", serde_json::to_string_pretty(&cells)?)?);
@@ -215,7 +215,7 @@ async fn drain(voters: &Voters, mut round: Drain) -> anyhow::Result<()> {
     let indicator = Progress::spinner(format!("draining cell {cell}"));
     let (mut fewest, mut deadline) = (usize::MAX, Deadline::after(voters.limit));
     let end = loop {
-        let progress: DrainProgress = voters.ask(&Operation::Drain(round.clone())).await?;
+        let progress: DrainProgress = voters.request(&Operation::Drain(round.clone())).await?;
         if progress.databases < fewest {
             (fewest, deadline) = (progress.databases, Deadline::after(voters.limit));
             indicator.set_message(format!("draining cell {cell}: {fewest} left"));
@@ -245,7 +245,7 @@ async fn drain(voters: &Voters, mut round: Drain) -> anyhow::Result<()> {
 /// Warns if a drain may move databases to a cell without a backup, unless no cell has a backup.
 async fn warn_without_backup(voters: &Voters, drain: &Drain) -> anyhow::Result<()> {
     let cells: Vec<CellSummary> =
-        during("waiting for the cells", voters.ask(&Operation::List)).await?;
+        during("waiting for the cells", voters.request(&Operation::List)).await?;
     let cells = cells.iter().map(|it| &it.entry);
     let cells = cells.filter(|it| it.state != CellState::Removed);
     if !cells.clone().any(|it| it.backup == Some(true)) {
@@ -284,7 +284,7 @@ impl Voters {
         })
     }
 
-    async fn ask<A: DeserializeOwned>(&self, operation: &Operation) -> anyhow::Result<A> {
+    async fn request<A: DeserializeOwned>(&self, operation: &Operation) -> anyhow::Result<A> {
         let (deadline, mut retries) = (Deadline::after(self.limit), None);
         for voter in self.clients.iter().cycle() {
             let url = voter.url();

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep_until};
 use self::cursor_file::CursorFile;
 use self::message_id::message_id;
 use self::source::{Range, Source};
-use self::webhook::{Posted, Webhook};
+use self::webhook::{PostOutcome, Webhook};
 use super::transfer::Target;
 use crate::moment;
 use crate::terminal::note;
@@ -142,7 +142,7 @@ struct Consumer {
 impl Consumer {
     async fn run(&mut self, args: &Args, tables: Option<Tables>) -> anyhow::Result<()> {
         if self.file.is_some() && self.webhook.is_none() {
-            lines::end_cut_line().context("write to standard output")?;
+            lines::end_partial_line().context("write to standard output")?;
         }
         let source = Source::connect(args).await?;
         // First finish an interrupted net change up to its saved end. `--until now` would name a later state.
@@ -302,7 +302,7 @@ impl Consumer {
         let (cursor, count) = (event.cursor, event.changes.len());
         let body = serde_json::to_vec(&Message::Changes(event))?;
         let bytes = body.len() as u64;
-        if webhook.post(&id, body.into()).await? == Posted::Accepted {
+        if webhook.post(&id, body.into()).await? == PostOutcome::Accepted {
             return Ok(true);
         }
         if count <= 1 {

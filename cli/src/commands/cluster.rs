@@ -141,7 +141,7 @@ fn init(args: &NodesArgs, backup: Option<&str>, encrypts: bool) -> anyhow::Resul
     let mut output = format!(
         "'{shown}' has the keys of the whole cluster: keep a copy, and keep it off the nodes. Each gets its own folder of it:\n\n"
     );
-    output += &next(dir, primary, replica);
+    output += &install_commands(dir, primary, replica);
     let _ = match backup {
         Some(store) => writeln!(
             output,
@@ -239,7 +239,7 @@ fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
         let advice = folder.backup.map(|_| {
             "The new cell has no backup yet. In its voters' files, set `backup` to a prefix that no other cell uses.\n\n"
         });
-        return Ok(advice.unwrap_or_default().to_owned() + &next(dir, primary, replica));
+        return Ok(advice.unwrap_or_default().to_owned() + &install_commands(dir, primary, replica));
     }
     for site in primary {
         let join = first.clone();
@@ -256,7 +256,7 @@ fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
             "If a new voter is to take the place of an old one, add --replace with the old one's id to its command.\n\n"
         }
     };
-    Ok(advice.to_owned() + &next(dir, primary, replica))
+    Ok(advice.to_owned() + &install_commands(dir, primary, replica))
 }
 
 fn renew(args: &FolderArgs) -> anyhow::Result<String> {
@@ -268,7 +268,7 @@ fn renew(args: &FolderArgs) -> anyhow::Result<String> {
     for node in folder.nodes()? {
         folder.renew(&node, *valid)?;
         let ExistingNode { folder, site, .. } = &node;
-        let (folder, host, name) = (folder.display(), target(site), site.name());
+        let (folder, host, name) = (folder.display(), scp_host(site), site.name());
         let _ = writeln!(output, "scp {folder}/{CERTIFICATE} {host}:{name}/");
     }
     Ok(output)
@@ -286,12 +286,12 @@ fn check_names<'p>(sites: impl Iterator<Item = &'p Site>) -> anyhow::Result<()> 
 }
 
 /// Returns the commands that install each node. The folder keeps its name, so that a second `scp` does not copy it into itself.
-fn next(dir: &Path, primary: &[Site], replica: &[Site]) -> String {
+fn install_commands(dir: &Path, primary: &[Site], replica: &[Site]) -> String {
     let primary = primary.iter().map(|site| ("primary", site));
     let replica = replica.iter().map(|site| ("replica", site));
     let mut output = String::new();
     for (role, site) in primary.chain(replica) {
-        let (host, name) = (target(site), site.name());
+        let (host, name) = (scp_host(site), site.name());
         let folder = dir.join(NODES).join(&name);
         let folder = folder.display();
         let _ = writeln!(
@@ -303,7 +303,7 @@ fn next(dir: &Path, primary: &[Site], replica: &[Site]) -> String {
 }
 
 /// Returns the host in the form that scp takes.
-fn target(site: &Site) -> String {
+fn scp_host(site: &Site) -> String {
     let host = site.host();
     if host.contains(':') {
         format!("[{host}]")

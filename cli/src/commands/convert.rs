@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tidemark_convert::{Table, from_sql, to_sql};
-use tidemark_protocol::convert::{Conversion, Converted, INPUT, JOB, Job, OUTPUT};
+use tidemark_protocol::convert::{Conversion, ConversionReport, INPUT, JOB, Job, OUTPUT};
 
 /// The memory limit of a statement. Only one runs at a time.
 const STATEMENT_BYTES_MAX: usize = 128 << 20;
@@ -40,7 +40,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
         Conversion::FromSql(output) => {
             let (made, notes) = from_sql(input, &output, Path::new("."), STATEMENT_BYTES_MAX)?;
             fs::rename(made, OUTPUT)?;
-            Converted {
+            ConversionReport {
                 notes,
                 origins: None,
             }
@@ -62,5 +62,5 @@ fn confine(file_bytes_max: u64) {
         // Fails only where the limit is lower already.
         let _ = setrlimit(resource, Rlimit { current, maximum });
     }
-    tidemark_host::os::end_first_when_out_of_memory();
+    tidemark_host::os::raise_oom_score();
 }

@@ -106,7 +106,7 @@ impl Site {
     }
 
     /// Starts a relay to another node, and returns its URL. Its delay is that of a route through the primary's region.
-    async fn way_to(&self, other: &Self, relays: &mut Vec<Relay>) -> anyhow::Result<String> {
+    async fn relay_to(&self, other: &Self, relays: &mut Vec<Relay>) -> anyhow::Result<String> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let link = Link::with_delay(self.delay + other.delay);
         let relay = Relay::start(any, other.address, link, relays.len() as u64).await?;
@@ -249,7 +249,7 @@ impl Cluster {
                 cells::connect(&mut config, site, &sites, &mut relays).await?;
             } else if number > 0 {
                 role = Role::Replica;
-                config.upstreams = vec![site.way_to(&sites[0], &mut relays).await?];
+                config.upstreams = vec![site.relay_to(&sites[0], &mut relays).await?];
             }
             nodes.add(role, config, listener);
         }

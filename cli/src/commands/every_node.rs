@@ -75,9 +75,9 @@ impl EveryNode {
     /// Returns the replicas that have connected before but are not on the cluster map, and the reasons why that list may be
     /// incomplete. Replicas that have not connected since the upgrade to 0.3.0 are such a reason only if `with_old_releases`.
     pub(crate) async fn absent(&self, with_old_releases: bool) -> (Vec<Node>, Vec<String>) {
-        let mut doubts = self.cells_away();
+        let mut caveats = self.leaderless_cells();
         let known = self.known_replicas().await.unwrap_or_else(|error| {
-            doubts.push(format!("{error:#}"));
+            caveats.push(format!("{error:#}"));
             Vec::new()
         });
         let mut absent = Vec::new();
@@ -85,13 +85,13 @@ impl EveryNode {
             let (first, id) = (&replicas[0], replicas[0].node.to_string());
             if let Some(unlisted) = first.unlisted {
                 if with_old_releases || unlisted.cause != UnlistedCause::Upgraded {
-                    doubts.push(describe_unlisted(unlisted, &id, &known));
+                    caveats.push(describe_unlisted(unlisted, &id, &known));
                 }
                 continue;
             }
             if replicas.len() > 1 {
                 let urls = Vec::from_iter(replicas.iter().filter_map(|it| it.url.as_deref()));
-                doubts.push(format!(
+                caveats.push(format!(
                     "the replicas at {} have had one id, because a data directory was copied. Stop them, erase their data directories, and add --forget {id}",
                     urls.join(" and ")
                 ));
@@ -101,7 +101,7 @@ impl EveryNode {
                 absent.push(Node { id, region, url });
             }
         }
-        (absent, doubts)
+        (absent, caveats)
     }
 
     pub(crate) fn is_on_map(&self, id: &str) -> bool {
@@ -129,7 +129,7 @@ impl EveryNode {
     }
 
     /// Returns a message for each cell that has no leader, and whose replicas are therefore unknown.
-    fn cells_away(&self) -> Vec<String> {
+    fn leaderless_cells(&self) -> Vec<String> {
         let away = self.map.cells.iter().filter(|it| it.away);
         away.map(|it| {
             format!(
@@ -144,7 +144,7 @@ impl EveryNode {
     pub(crate) async fn ask<T>(
         &self,
         node: &Node,
-        question: impl AsyncFn(&NodeClient) -> Result<T, NodeError>,
+        request: impl AsyncFn(&NodeClient) -> Result<T, NodeError>,
         answered_by: impl Fn(&T) -> &str,
     ) -> anyhow::Result<T> {
         let url = node
@@ -156,7 +156,7 @@ impl EveryNode {
             bail!("its URL {url} has no TLS, so the token is not sent there");
         }
         let client = self.given.access.with_token_for(first).node(url)?;
-        let answer = question(&client)
+        let answer = request(&client)
             .await
             .map_err(|error| explain(&client, error))?;
         let other = answered_by(&answer);

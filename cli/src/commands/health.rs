@@ -43,7 +43,7 @@ impl Args {
             Some(url) => url.trim_end_matches('/').to_owned(),
             None => format!(
                 "http://{}",
-                reached_here(self.listen.unwrap_or(LISTEN_DEFAULT))
+                local_address(self.listen.unwrap_or(LISTEN_DEFAULT))
             ),
         }
     }
@@ -83,7 +83,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Returns the address at which this machine reaches a listener on `address`.
-fn reached_here(address: SocketAddr) -> SocketAddr {
+fn local_address(address: SocketAddr) -> SocketAddr {
     let any = address.ip().is_unspecified();
     let ip = match address.ip() {
         IpAddr::V4(ip) => IpAddr::V4(if any { Ipv4Addr::LOCALHOST } else { ip }),

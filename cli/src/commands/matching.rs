@@ -116,9 +116,9 @@ impl Matching {
 
     /// Returns a copy that does not retry unreachable databases.
     pub(crate) fn without_retries(&self) -> Self {
-        let mut hasty = self.clone();
-        hasty.args.retry_for = Duration::ZERO;
-        hasty
+        let mut copy = self.clone();
+        copy.args.retry_for = Duration::ZERO;
+        copy
     }
 
     /// Runs `work` on each database, with retries. Starts no new work once `failures_max` have failed.
@@ -159,10 +159,10 @@ impl Matching {
             let mut round = stream::iter(std::mem::take(&mut left))
                 .map(|at| async move { (at, attempt(&databases[at]).await) })
                 .buffer_unordered(self.args.concurrency.into());
-            let mut asked_in_vain = Vec::new();
-            while let Some((at, (outcome, was_asked))) = round.next().await {
+            let mut retry_last = Vec::new();
+            while let Some((at, (outcome, was_tried))) = round.next().await {
                 match outcome {
-                    Outcome::Unreachable(_) if was_asked => asked_in_vain.push(at),
+                    Outcome::Unreachable(_) if was_tried => retry_last.push(at),
                     Outcome::Unreachable(_) => left.push(at),
                     Outcome::Done(_) | Outcome::Failed(_) => progressed_at = Instant::now(),
                     Outcome::Deleted | Outcome::NotTried => {}
@@ -173,7 +173,7 @@ impl Matching {
                 }
             }
             // Retry the failed attempts last, so that one broken database does not block the rest of its cell.
-            left.append(&mut asked_in_vain);
+            left.append(&mut retry_last);
             self.mark_deleted(databases, &mut outcomes).await;
             left.retain(|at| matches!(outcomes[*at], Outcome::Unreachable(_)));
             // The next round would probably wait as long as this one. Start it only if half of that wait fits in `--retry-for`.
@@ -233,7 +233,7 @@ impl SilentCells {
         if is_missing(error) {
             return Outcome::Unreachable(text);
         }
-        if !may_pass(error) {
+        if !is_transient(error) {
             return Outcome::Failed(text);
         }
         self.longest_wait.set(self.longest_wait.get().max(waited));
@@ -248,7 +248,7 @@ fn is_missing(error: &anyhow::Error) -> bool {
 }
 
 /// Whether the error comes from a node or a cell that is busy or unreachable.
-fn may_pass(error: &anyhow::Error) -> bool {
+fn is_transient(error: &anyhow::Error) -> bool {
     let is_silent =
         |cause: &NodeError| matches!(cause, NodeError::Unanswered(_) | NodeError::Broken(_));
     let mut causes = error.chain();
@@ -263,7 +263,7 @@ fn may_pass(error: &anyhow::Error) -> bool {
 
 impl<T> Outcome<T> {
     /// Returns this outcome's label in reports, or `None` for `Done`.
-    fn word(&self) -> Option<&'static str> {
+    fn label(&self) -> Option<&'static str> {
         match self {
             Self::Done(_) => None,
             Self::Failed(_) => Some("failed"),
@@ -302,9 +302,9 @@ impl<T> Outcomes<T> {
     fn groups(&self) -> BTreeMap<(&'static str, Option<&str>), Vec<&str>> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (database, outcome) in self.iter() {
-            if let Some(word) = outcome.word() {
+            if let Some(label) = outcome.label() {
                 groups
-                    .entry((word, outcome.error()))
+                    .entry((label, outcome.error()))
                     .or_default()
                     .push(&*database.name);
             }
@@ -315,24 +315,24 @@ impl<T> Outcomes<T> {
     /// Returns the counts of the outcomes other than done, such as `, 2 failed, 1 deleted`.
     pub(crate) fn other_counts(&self) -> String {
         let mut counts = BTreeMap::<_, usize>::new();
-        for ((word, _), names) in self.groups() {
-            *counts.entry(word).or_default() += names.len();
+        for ((label, _), names) in self.groups() {
+            *counts.entry(label).or_default() += names.len();
         }
-        counts.iter().fold(String::new(), |text, (word, count)| {
-            format!("{text}, {count} {word}")
+        counts.iter().fold(String::new(), |text, (label, count)| {
+            format!("{text}, {count} {label}")
         })
     }
 
     /// Returns lines that name the databases whose work is not done, and say why. All that have failed are named.
     pub(crate) fn describe_others(&self) -> String {
         let mut text = String::new();
-        for ((word, error), names) in self.groups() {
+        for ((label, error), names) in self.groups() {
             let count = counted(names.len() as u64, "database");
-            let names = match word {
+            let names = match label {
                 "failed" => names.join(", "),
                 _ => first_few(&names),
             };
-            let _ = writeln!(text, "{word}, {count}: {names}"); // A String takes everything.
+            let _ = writeln!(text, "{label}, {count}: {names}"); // Writing to a String cannot fail.
             text.extend(error.map(|error| format!("  {error}\n")));
         }
         text
@@ -341,8 +341,8 @@ impl<T> Outcomes<T> {
     /// Like [`Self::describe_others`], as JSON and with all names.
     pub(crate) fn others_as_json(&self) -> serde_json::Value {
         let groups = self.groups().into_iter();
-        serde_json::Value::from_iter(groups.map(|((word, error), names)| {
-            serde_json::json!({ "outcome": word, "error": error, "databases": names })
+        serde_json::Value::from_iter(groups.map(|((label, error), names)| {
+            serde_json::json!({ "outcome": label, "error": error, "databases": names })
         }))
     }
 }

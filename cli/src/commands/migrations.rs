@@ -82,7 +82,7 @@ enum Command {
     /// Record migrations as applied without running them, because another tool has
     Baseline {
         #[command(flatten)]
-        choice: baseline::Choice,
+        choice: baseline::BaselineArgs,
         #[command(flatten)]
         args: DatabaseArgs,
     },

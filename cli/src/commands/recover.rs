@@ -8,7 +8,7 @@ use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::Moment;
 use tidemark_protocol::env::Clock as _;
 use tidemark_recovery::{
-    Abandoned, Goal, Options, Recovery, local_folder, make_cell, report, write_files,
+    AbandonedWrites, Goal, Options, Recovery, local_folder, make_cell, report, write_files,
 };
 
 use crate::terminal::OUTPUT;
@@ -21,7 +21,7 @@ pub(crate) struct Args {
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<PathBuf>,
     #[command(flatten)]
-    wanted: Wanted,
+    wanted: OutputArgs,
 }
 
 /// The arguments of `tidemark restore`, which differs only in how it names the sources.
@@ -32,11 +32,11 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "SOURCE", required = true)]
     from: Vec<PathBuf>,
     #[command(flatten)]
-    wanted: Wanted,
+    wanted: OutputArgs,
 }
 
 #[derive(clap::Args, Debug)]
-struct Wanted {
+struct OutputArgs {
     /// Empty data directory for the first voter of the new cell, or with --database the folder for the files. Made if it is not
     /// there [default: only report]
     #[arg(long, value_name = "DIR")]
@@ -55,11 +55,11 @@ struct Wanted {
 pub(crate) async fn run(Args { sources, wanted }: Args) -> anyhow::Result<()> {
     let wants_everything = wanted.at.is_none() && wanted.database.is_empty();
     let abandoned = match wants_everything {
-        true => Abandoned::IsLoss,
-        false => Abandoned::IsNoted,
+        true => AbandonedWrites::IsLoss,
+        false => AbandonedWrites::IsNoted,
     };
     let work = move || {
-        check_apart(&sources, &wanted)?;
+        check_no_overlap(&sources, &wanted)?;
         recover(&sources, &wanted, abandoned)
     };
     tokio::task::spawn_blocking(work)
@@ -68,14 +68,14 @@ pub(crate) async fn run(Args { sources, wanted }: Args) -> anyhow::Result<()> {
 }
 
 pub(crate) async fn run_restore(RestoreArgs { from, wanted }: RestoreArgs) -> anyhow::Result<()> {
-    let work = move || recover(&from, &wanted, Abandoned::IsNoted);
+    let work = move || recover(&from, &wanted, AbandonedWrites::IsNoted);
     tokio::task::spawn_blocking(work)
         .await
         .context("recovering")?
 }
 
 /// Fails if the result would be written into a source.
-fn check_apart(sources: &[PathBuf], wanted: &Wanted) -> anyhow::Result<()> {
+fn check_no_overlap(sources: &[PathBuf], wanted: &OutputArgs) -> anyhow::Result<()> {
     let Some(data) = &wanted.data else {
         return Ok(());
     };
@@ -94,7 +94,11 @@ fn check_apart(sources: &[PathBuf], wanted: &Wanted) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn recover(sources: &[PathBuf], wanted: &Wanted, abandoned: Abandoned) -> anyhow::Result<()> {
+fn recover(
+    sources: &[PathBuf],
+    wanted: &OutputArgs,
+    abandoned: AbandonedWrites,
+) -> anyhow::Result<()> {
     // For a bookmark `time_ms` is `None`, so the database's name is looked up in the newest catalogue.
     let time_ms = wanted.at.and_then(|at| at.time_ms(SystemClock.unix_ms()));
     ensure!(

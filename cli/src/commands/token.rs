@@ -96,28 +96,28 @@ struct CreateArgs {
 #[command(next_help_heading = "A token for one query")]
 struct QueryArgs {
     /// The only SQL that the token may run, by GET or as a live query. Such a token may stand in a URL
-    #[arg(long, value_name = "SQL", requires = "database", conflicts_with_all = WIDER)]
+    #[arg(long, value_name = "SQL", requires = "database", conflicts_with_all = RIGHTS)]
     query: Option<String>,
 
     /// The query's database, by name or UUID. A name is looked up at TIDEMARK_URL or the saved connection
-    #[arg(long, value_name = "DATABASE", requires = "query", conflicts_with_all = WIDER)]
+    #[arg(long, value_name = "DATABASE", requires = "query", conflicts_with_all = RIGHTS)]
     database: Option<String>,
 
     /// Fixed values of the first parameters, such as '["lobby", 7]'. The caller chooses the others
-    #[arg(long, value_name = "JSON", requires = "query", conflicts_with_all = WIDER)]
+    #[arg(long, value_name = "JSON", requires = "query", conflicts_with_all = RIGHTS)]
     params: Option<String>,
 
     /// How long a cache may serve an answer without asking again [default: 0s]
-    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = WIDER, value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = RIGHTS, value_parser = humantime::parse_duration)]
     max_age: Option<Duration>,
 
     /// How much longer a cache may serve it while it asks again [default: 0s]
-    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = WIDER, value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = RIGHTS, value_parser = humantime::parse_duration)]
     stale_while_revalidate: Option<Duration>,
 }
 
 /// The flags for rights on whole databases.
-const WIDER: [&str; 4] = ["read", "write", "schema", "administer"];
+const RIGHTS: [&str; 4] = ["read", "write", "schema", "administer"];
 
 impl QueryArgs {
     /// Replaces the name of the database by its UUID, which the token holds.
@@ -164,7 +164,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Key(args) => key(&args)?,
         Command::Create(mut args) => {
             args.query.look_up_database().await?;
-            let Created { token, id } = create(args)?;
+            let NewToken { token, id } = create(args)?;
             // This goes to standard error, so that standard output has only the token.
             note!("`tidemark token revoke` knows this token as {id}");
             token + "\n"
@@ -206,12 +206,12 @@ pub(crate) fn random_hex() -> String {
     id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-struct Created {
+struct NewToken {
     token: String,
     id: String,
 }
 
-fn create(args: CreateArgs) -> anyhow::Result<Created> {
+fn create(args: CreateArgs) -> anyhow::Result<NewToken> {
     let query = args.query.claim()?;
     let mut rights = BTreeMap::from([
         (Right::Read, args.read),
@@ -252,7 +252,7 @@ fn create(args: CreateArgs) -> anyhow::Result<Created> {
             key.sign_with(&claims, &members)
         }
     };
-    Ok(Created { token, id })
+    Ok(NewToken { token, id })
 }
 
 #[cfg(test)]

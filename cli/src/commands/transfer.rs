@@ -21,7 +21,7 @@ use crate::access::{NodeArgs, Nodes};
 use crate::output::named;
 
 /// How long a query of the schema may take.
-const QUESTION_WAIT: Duration = Duration::from_secs(30);
+const QUERY_WAIT: Duration = Duration::from_secs(30);
 /// The timeout for checking that a database exists. The transfer then starts anyway, as it retries through an outage.
 const LOOKUP_WAIT: Duration = Duration::from_secs(2);
 
@@ -69,7 +69,7 @@ impl Target {
 
     /// Finds or creates the database. Listing all databases is the last resort, because it needs the home cell.
     async fn connect(&self, create: bool) -> anyhow::Result<Endpoint> {
-        let client = self.client(QUESTION_WAIT)?;
+        let client = self.client(QUERY_WAIT)?;
         if let Some(name) = &self.database {
             let found = self.client(LOOKUP_WAIT)?.describe_database(name).await;
             let needs_list = found

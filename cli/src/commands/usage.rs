@@ -196,8 +196,8 @@ async fn collect(
         .bind(day_before.map(|day| day.to_string()));
     let mut since = last_day.all::<LastDay>().await?.rows.pop().map(|it| it.day);
     loop {
-        let question = async |client: &NodeClient| client.usage(since.as_deref()).await;
-        let usage = all.ask(node, question, |it: &UsageOfDay| &it.node).await?;
+        let request = async |client: &NodeClient| client.usage(since.as_deref()).await;
+        let usage = all.ask(node, request, |it: &UsageOfDay| &it.node).await?;
         let rows = usage.databases.iter().flat_map(|of| {
             of.regions.iter().map(|(region, used)| {
                 json!([

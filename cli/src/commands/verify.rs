@@ -27,7 +27,7 @@ use tidemark_host::Deadline;
 use tidemark_host::DiskPath;
 use tidemark_protocol::cluster::ClusterNode;
 use tidemark_protocol::{DatabaseId, NodeId};
-use tidemark_recovery::verify::{self as offline, CATALOGUE, name_to_ask};
+use tidemark_recovery::verify::{self as offline, CATALOGUE, request_name};
 use tidemark_server::config::list_item;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -102,7 +102,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let Nodes { urls, access } = args.token.each_node(&args.urls).await?;
     let mut nodes = Vec::new();
     for url in &urls {
-        nodes.push(Node::reach(url, &access).await?);
+        nodes.push(Node::connect(url, &access).await?);
     }
     let map = cells::map(&nodes, &access).await;
     let mut left_out = Vec::new();
@@ -125,16 +125,18 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     loop {
         let open = databases
             .values_mut()
-            .filter(|database| database.verdict == Verdict::Open);
+            .filter(|database| database.verdict == Verdict::Undecided);
         let is_last_round = deadline.has_passed();
         // A node that timed out is not asked again in this round.
-        let mut late = vec![false; nodes.len()];
+        let mut timed_out = vec![false; nodes.len()];
         for database in open {
-            database.inspect(&nodes, is_last_round, &mut late).await;
+            database
+                .inspect(&nodes, is_last_round, &mut timed_out)
+                .await;
         }
         let all_judged = databases
             .values()
-            .all(|database| database.verdict != Verdict::Open);
+            .all(|database| database.verdict != Verdict::Undecided);
         if all_judged || is_last_round {
             break;
         }
@@ -143,14 +145,15 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             node.refresh().await;
         }
         let fresh = list(&nodes).await;
-        if nodes.iter().all(|node| node.silent.is_none()) {
+        if nodes.iter().all(|node| node.status_error.is_none()) {
             // Forget the databases that were deleted meanwhile.
-            databases
-                .retain(|uuid, known| known.verdict != Verdict::Open || fresh.contains_key(uuid));
+            databases.retain(|uuid, known| {
+                known.verdict != Verdict::Undecided || fresh.contains_key(uuid)
+            });
         }
         for (uuid, fresh) in fresh {
             match databases.get_mut(&uuid) {
-                Some(known) if known.verdict == Verdict::Open => known.copies = fresh.copies,
+                Some(known) if known.verdict == Verdict::Undecided => known.copies = fresh.copies,
                 Some(_) => {}
                 None => drop(databases.insert(uuid, fresh)),
             }
@@ -168,35 +171,35 @@ struct Node {
     client: Client,
     status: NodeStatus,
     /// Why the last refresh of the status failed.
-    silent: Option<String>,
+    status_error: Option<String>,
     /// The cell whose catalogue this node has, in a cluster of several cells.
     cell: Option<CellId>,
 }
 
 impl Node {
-    async fn reach(url: &str, access: &Access) -> anyhow::Result<Self> {
+    async fn connect(url: &str, access: &Access) -> anyhow::Result<Self> {
         // The client's deadline must be longer than our own timeouts.
         let builder = access.client(url).deadline(ANSWER_WAIT + STATUS_WAIT);
         let client = builder.build()?;
-        let status = ask_status(&client)
+        let status = fetch_status(&client)
             .await
             .with_context(|| format!("ask '{url}'"))?;
         Ok(Self {
             url: url.to_owned(),
             client,
             status,
-            silent: None,
+            status_error: None,
             cell: None,
         })
     }
 
     async fn refresh(&mut self) {
-        match ask_status(&self.client).await {
+        match fetch_status(&self.client).await {
             Ok(status) => {
                 self.status = status;
-                self.silent = None;
+                self.status_error = None;
             }
-            Err(error) => self.silent = Some(error.to_string()),
+            Err(error) => self.status_error = Some(error.to_string()),
         }
     }
 
@@ -240,7 +243,7 @@ impl Node {
 }
 
 /// Fetches a node's status with a short timeout. The client alone would retry for as long as a verification may take.
-async fn ask_status(client: &Client) -> anyhow::Result<NodeStatus> {
+async fn fetch_status(client: &Client) -> anyhow::Result<NodeStatus> {
     let status = timeout(STATUS_WAIT, client.node_status()).await;
     Ok(status.context("no answer")??)
 }
@@ -267,7 +270,7 @@ async fn add_leader(
         if is_covered(nodes) {
             break;
         }
-        match Node::reach(&url, access).await {
+        match Node::connect(&url, access).await {
             Ok(node) => match nodes.iter_mut().find(|it| it.id() == node.id()) {
                 // Update the status: the node may have become the leader since the first request.
                 Some(same) => same.status = node.status,
@@ -313,12 +316,12 @@ async fn list(nodes: &[Node]) -> BTreeMap<Key, Database> {
                         _ => status.name.clone(),
                     },
                     copies: vec![Copy::Missing; nodes.len()],
-                    verdict: Verdict::Open,
+                    verdict: Verdict::Undecided,
                 });
             if database.name.is_empty() {
                 database.name.clone_from(&status.name);
             }
-            database.copies[index] = match (&status.damaged, &node.silent) {
+            database.copies[index] = match (&status.damaged, &node.status_error) {
                 (_, Some(reason)) => Copy::Unread(reason.clone()),
                 (Some(reason), None) => Copy::Damaged(reason.clone()),
                 (None, None) => Copy::Claimed(status.position),
@@ -335,7 +338,7 @@ async fn list(nodes: &[Node]) -> BTreeMap<Key, Database> {
     let sees_all = nodes.iter().any(|node| node.lists(DatabaseId::CATALOGUE));
     let holds_all = Vec::from_iter(nodes.iter().map(|node| !sees_all || node.has_catalogue()));
     for ((_, cell), database) in &mut databases {
-        database.excuse_missing(*cell, nodes, &holds_all).await;
+        database.mark_not_required(*cell, nodes, &holds_all).await;
     }
     let of_home = |node: &Node| node.is_voter() && node.cell == Some(CellId::HOME);
     if sees_all && nodes.iter().any(of_home) {
@@ -350,7 +353,7 @@ async fn list(nodes: &[Node]) -> BTreeMap<Key, Database> {
             id: DatabaseId::REGISTRY,
             name: "registry of names".to_owned(),
             copies: nodes.iter().map(copy).collect(),
-            verdict: Verdict::Open,
+            verdict: Verdict::Undecided,
         };
         databases.insert((registry.id, None), registry);
     }
@@ -359,7 +362,12 @@ async fn list(nodes: &[Node]) -> BTreeMap<Key, Database> {
 
 impl Database {
     /// Marks the copies that nodes need not have. Replicas are assumed to hold a database unless a voter says otherwise.
-    async fn excuse_missing(&mut self, cell: Option<CellId>, nodes: &[Node], holds_all: &[bool]) {
+    async fn mark_not_required(
+        &mut self,
+        cell: Option<CellId>,
+        nodes: &[Node],
+        holds_all: &[bool],
+    ) {
         let mut owner = cell;
         for (copy, node) in self.copies.iter_mut().zip(nodes) {
             if let Some(own) = node
@@ -394,10 +402,10 @@ impl Database {
             if is_foreign(info.cell) {
                 *copy = Copy::NotHeld;
             } else if !node.is_voter() && mode.is_some_and(|mode| mode != ReplicationMode::Auto) {
-                *copy = Copy::Elsewhere;
+                *copy = Copy::NotReplicated;
             } else if info.jurisdiction.is_some() && node.is_current_replica(nodes) {
                 // Only nodes have a jurisdiction's regions. This replica is up to date, so it or its parent must be outside them.
-                *copy = Copy::Elsewhere;
+                *copy = Copy::NotReplicated;
             }
         }
     }
@@ -409,23 +417,23 @@ impl Database {
     }
 
     /// Makes the nodes read their pages, if that can decide the verdict or this is the last round.
-    async fn inspect(&mut self, nodes: &[Node], is_last_round: bool, late: &mut [bool]) {
+    async fn inspect(&mut self, nodes: &[Node], is_last_round: bool, timed_out: &mut [bool]) {
         self.verdict = judge(&self.copies);
         // Node statuses do not list the registry, so there are no positions to wait for.
         let is_unlisted = self.id == DatabaseId::REGISTRY;
         let is_due = is_unlisted || all_at_one_position(&self.copies) || is_last_round;
-        if self.verdict == Verdict::Open && is_due {
+        if self.verdict == Verdict::Undecided && is_due {
             let mut reading = JoinSet::new();
             for (index, node) in nodes.iter().enumerate() {
                 let copy = &self.copies[index];
                 if copy.position().is_none() && !(is_unlisted && *copy == Copy::Missing) {
                     continue;
                 }
-                if late[index] {
+                if timed_out[index] {
                     self.copies[index] = Copy::Unread("no answer in time before".to_owned());
                     continue;
                 }
-                let (client, name) = (node.client.clone(), name_to_ask(self.id));
+                let (client, name) = (node.client.clone(), request_name(self.id));
                 reading.spawn(async move {
                     let asked = timeout(ANSWER_WAIT, client.verify_database(&name)).await;
                     (index, asked)
@@ -438,7 +446,7 @@ impl Database {
                     Ok(Ok(verification)) => Copy::Verified(verification),
                     Ok(Err(error)) => Copy::Unread(error.to_string()),
                     Err(_elapsed) => {
-                        late[index] = true;
+                        timed_out[index] = true;
                         Copy::Unread("no answer in time".to_owned())
                     }
                 };
@@ -468,7 +476,7 @@ fn report(
                     (format!("{} (claimed)", position.checksum), String::new())
                 }
                 Copy::Missing => (String::new(), "missing".to_owned()),
-                Copy::Elsewhere => (String::new(), "not replicated".to_owned()),
+                Copy::NotReplicated => (String::new(), "not replicated".to_owned()),
                 Copy::NotHeld => continue,
                 Copy::Damaged(reason) => (String::new(), format!("damaged: {reason}")),
                 Copy::Unread(reason) => (String::new(), reason.clone()),
@@ -509,7 +517,7 @@ fn report(
             .filter(|database| database.verdict == verdict);
         databases.map(|database| database.name.as_str()).collect()
     };
-    let (differ, open) = (named(Verdict::Differ), named(Verdict::Open));
+    let (differ, open) = (named(Verdict::Differ), named(Verdict::Undecided));
     if !differ.is_empty() {
         bail!("copies differ or are not intact: {}", differ.join(", "));
     }
@@ -549,7 +557,7 @@ mod tests {
             id: DatabaseId::CATALOGUE,
             name: name.to_owned(),
             copies: vec![Copy::Missing, Copy::Unread("not found".to_owned())],
-            verdict: Verdict::Open,
+            verdict: Verdict::Undecided,
         };
         assert!(named("").is_deleted(Some(0)));
         assert!(!named("").is_deleted(Some(1)));

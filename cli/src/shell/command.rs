@@ -91,7 +91,7 @@ pub(crate) enum DotCommand {
     /// `None` means the moment of the last `.preview` or `.at`.
     Restore(Option<Moment>),
     Schema(Option<String>),
-    Session(Scope),
+    Session(SessionMode),
     Status,
     Tables,
     /// `None` toggles the timer.
@@ -103,7 +103,7 @@ pub(crate) enum DotCommand {
 
 /// How fresh reads are.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Scope {
+pub(crate) enum SessionMode {
     /// A session that starts with whatever the node has.
     Unconstrained,
     /// A session that starts with everything committed.
@@ -129,7 +129,7 @@ pub(crate) enum DotCommandError {
     },
 }
 
-impl FromStr for Scope {
+impl FromStr for SessionMode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -180,7 +180,7 @@ impl FromStr for DotCommand {
             Some(_) => Err(wrong(name, "a file")),
             None => Err(wrong(name, "words with closed quotes")),
         };
-        let perhaps = || (!argument.is_empty()).then(|| argument.to_owned());
+        let optional = || (!argument.is_empty()).then(|| argument.to_owned());
         match name.as_str() {
             ".at" => Ok(Self::At(moment(argument)?)),
             ".bookmark" => nothing(".bookmark", Self::Bookmark),
@@ -191,8 +191,8 @@ impl FromStr for DotCommand {
             ".create" => word(".create").map(Self::Create),
             ".databases" => nothing(".databases", Self::Databases),
             ".drop" => word(".drop").map(Self::Drop),
-            ".dump" => Ok(Self::Dump(perhaps())),
-            ".explain" => perhaps()
+            ".dump" => Ok(Self::Dump(optional())),
+            ".explain" => optional()
                 .map(Self::Explain)
                 .ok_or_else(|| wrong(".explain", "a statement")),
             ".help" | "help" => nothing(".help", Self::Help),
@@ -216,7 +216,7 @@ impl FromStr for DotCommand {
             ".read" if argument.is_empty() => Err(wrong(".read", "a file")),
             ".read" => Ok(Self::Read(PathBuf::from(argument))),
             ".restore" => Ok(Self::Restore(moment(argument)?)),
-            ".schema" => Ok(Self::Schema(perhaps())),
+            ".schema" => Ok(Self::Schema(optional())),
             ".session" => argument
                 .parse()
                 .map(Self::Session)
@@ -272,7 +272,7 @@ mod tests {
             DotCommand::Schema(Some("my table".to_owned())),
         );
         check(".read a b.sql", DotCommand::Read(PathBuf::from("a b.sql")));
-        check(".session none", DotCommand::Session(Scope::None));
+        check(".session none", DotCommand::Session(SessionMode::None));
         check(".at", DotCommand::At(None));
         let past = Some(Moment::Time(1000));
         check(".at 1970-01-01T00:00:01Z;", DotCommand::At(past));

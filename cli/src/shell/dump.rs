@@ -91,7 +91,7 @@ pub(crate) fn belongs(statement: &str) -> bool {
         | Kind::Commit
         | Kind::Rollback
         | Kind::Savepoint
-        | Kind::Outside
+        | Kind::NoTransaction
         | Kind::Read
         | Kind::Returning => false,
     }

@@ -22,18 +22,18 @@ const HISTORY_LENGTH: usize = 2000;
 const CONTINUATION: &str = "...> ";
 
 /// The result of reading from the terminal.
-pub(crate) enum Typed {
+pub(crate) enum Input {
     /// A dot command or complete SQL.
     Text(String),
     /// Ctrl-C: what was typed is dropped.
-    Dropped,
+    Cancelled,
     /// Ctrl-D.
     End,
 }
 
 /// The kind of input that the shell expects next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wanted {
+pub(crate) enum InputKind {
     /// A dot command or complete SQL, on as many lines as it takes.
     Statement,
     /// Any single line: the reply to a confirmation prompt.
@@ -70,31 +70,31 @@ impl LineEditor {
     }
 
     /// Reads one statement or one line from the terminal. Blocks the thread.
-    pub(crate) fn read(&mut self, prompt: &str, wanted: Wanted) -> rustyline::Result<Typed> {
+    pub(crate) fn read(&mut self, prompt: &str, wanted: InputKind) -> rustyline::Result<Input> {
         let further = format!("{CONTINUATION:>width$}", width = prompt.chars().count());
         let mut text = String::new();
         loop {
             let prompt = if text.is_empty() { prompt } else { &further };
             match self.editor.readline(prompt) {
                 Ok(line) => text.push_str(&line),
-                Err(ReadlineError::Interrupted) => return Ok(Typed::Dropped),
-                Err(ReadlineError::Eof) => return Ok(Typed::End),
+                Err(ReadlineError::Interrupted) => return Ok(Input::Cancelled),
+                Err(ReadlineError::Eof) => return Ok(Input::End),
                 Err(error) => return Err(error),
             }
-            if wanted == Wanted::Line {
-                return Ok(Typed::Text(text));
+            if wanted == InputKind::Line {
+                return Ok(Input::Text(text));
             }
             let typed = text.trim();
             if typed.is_empty() || is_dot_command(typed) || is_complete(typed) {
-                self.remember(&text)?;
-                return Ok(Typed::Text(text));
+                self.add_to_history(&text)?;
+                return Ok(Input::Text(text));
             }
             text.push('\n');
         }
     }
 
     /// Adds a statement to the history, with all its lines as one entry.
-    fn remember(&mut self, text: &str) -> rustyline::Result<()> {
+    fn add_to_history(&mut self, text: &str) -> rustyline::Result<()> {
         self.editor.add_history_entry(text)?;
         if let Some(path) = &self.history {
             // Save now, so that a killed shell loses no history. Errors are ignored.

@@ -16,13 +16,13 @@ use tidemark_client::{
     Batch, Client, Connection, Database, Past, Query, Session, TransactionState,
 };
 
-use super::command::{DotCommand, HELP, Scope, is_dot_command};
+use super::command::{DotCommand, HELP, SessionMode, is_dot_command};
 use super::completion::SharedNames;
 use super::dump::Dump;
-use super::editor::Wanted;
+use super::editor::InputKind;
 use super::mode::Mode;
 use super::pager::Pager;
-use super::render::Read;
+use super::render::ReadStats;
 use super::statement_queue::StatementQueue;
 use crate::commands::transfer::Target;
 use crate::output;
@@ -37,7 +37,7 @@ pub(crate) enum Flow {
 
 /// How answers are shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Form {
+pub(crate) enum OutputStyle {
     /// Rows and summaries, for a person at a terminal.
     Interactive,
     /// Rows alone; summaries go to standard error, so that a pipe carries rows only.
@@ -50,17 +50,17 @@ pub(crate) enum Form {
 pub(crate) struct Interpreter {
     target: Target,
     client: Client,
-    form: Form,
+    form: OutputStyle,
     mode: Mode,
     pub(super) escape_formulas: bool,
     pager: Pager,
-    scope: Scope,
+    scope: SessionMode,
     /// The past state that queries read (`.at`), or `None` for the present.
     past: Option<Past>,
     timing: bool,
     open: Option<Open>,
     /// The pending confirmation, which the next input line answers.
-    question: Option<Question>,
+    question: Option<Confirmation>,
     queue: StatementQueue,
     /// The dump that is being read.
     loading: Option<Dump>,
@@ -75,7 +75,7 @@ pub(crate) struct Interpreter {
 }
 
 /// What the user is asked to confirm.
-enum Question {
+enum Confirmation {
     /// This database is deleted if the user types its name again.
     Drop(String),
     Restore(Past),
@@ -84,7 +84,7 @@ enum Question {
 /// The database in use.
 struct Open {
     database: Database,
-    /// `None` under [`Scope::None`].
+    /// `None` under [`SessionMode::None`].
     session: Option<Session>,
     /// The past state that queries read (`.at`), or `None` for the present.
     past: Option<Past>,
@@ -126,8 +126,8 @@ impl Interpreter {
     pub(crate) fn new(
         target: Target,
         deadline: Duration,
-        form: Form,
-        scope: Scope,
+        form: OutputStyle,
+        scope: SessionMode,
     ) -> anyhow::Result<Self> {
         Ok(Self {
             client: target.client(deadline)?,
@@ -162,7 +162,7 @@ impl Interpreter {
 
     /// Shows long output in a pager from now on.
     pub(crate) fn use_pager(&mut self) {
-        self.pager = Pager::at_terminal(self.form == Form::Interactive);
+        self.pager = Pager::at_terminal(self.form == OutputStyle::Interactive);
     }
 
     /// Keeps the names for completion up to date from now on.
@@ -172,7 +172,7 @@ impl Interpreter {
     }
 
     /// Returns a line that describes the node that answers.
-    pub(crate) async fn greet(&mut self) -> anyhow::Result<String> {
+    pub(crate) async fn describe_node(&mut self) -> anyhow::Result<String> {
         let status = self.client.node_status().await?;
         self.region = Some(status.region.to_string());
         Ok(format!(
@@ -193,8 +193,8 @@ impl Interpreter {
 
     pub(crate) fn prompt(&self) -> String {
         match self.question {
-            Some(Question::Drop(_)) => return "its name: ".to_owned(),
-            Some(Question::Restore(_)) => return "restore? [y/N] ".to_owned(),
+            Some(Confirmation::Drop(_)) => return "its name: ".to_owned(),
+            Some(Confirmation::Restore(_)) => return "restore? [y/N] ".to_owned(),
             None => {}
         }
         let database = self
@@ -217,15 +217,15 @@ impl Interpreter {
     }
 
     /// Returns the kind of input that the shell expects next.
-    pub(crate) fn wanted(&self) -> Wanted {
+    pub(crate) fn input_kind(&self) -> InputKind {
         match self.question {
-            Some(_) => Wanted::Line,
-            None => Wanted::Statement,
+            Some(_) => InputKind::Line,
+            None => InputKind::Statement,
         }
     }
 
     /// Cancels the pending confirmation, as after Ctrl-C.
-    pub(crate) fn forget_question(&mut self) {
+    pub(crate) fn cancel_prompt(&mut self) {
         self.question = None;
     }
 
@@ -234,8 +234,8 @@ impl Interpreter {
         let text = text.trim();
         if let Some(question) = self.question.take() {
             match question {
-                Question::Drop(name) => self.drop_if_named(&name, text, out).await?,
-                Question::Restore(to) => {
+                Confirmation::Drop(name) => self.drop_if_named(&name, text, out).await?,
+                Confirmation::Restore(to) => {
                     crate::commands::db::require_yes(text)?;
                     self.restore(to, out).await?;
                 }
@@ -261,7 +261,7 @@ impl Interpreter {
         let done = self.run_command(command, &mut screen).await;
         screen.close()?;
         match done {
-            Err(_) if screen.was_left() => Ok(Flow::Continue),
+            Err(_) if screen.was_quit() => Ok(Flow::Continue),
             done => done,
         }
     }
@@ -308,7 +308,7 @@ impl Interpreter {
             DotCommand::History { schema_only } => self.history(schema_only, out).await?,
             DotCommand::Import(words) => self.import(&words, out).await?,
             DotCommand::Mode(None) => writeln!(out, "rows look like {}", self.mode.name())?,
-            DotCommand::Mode(Some(_)) if self.form == Form::Json => {
+            DotCommand::Mode(Some(_)) if self.form == OutputStyle::Json => {
                 bail!("--json sets the form of rows: start the shell without it for others");
             }
             DotCommand::Mode(Some(mode)) => self.set_mode(mode),

@@ -13,10 +13,10 @@ impl Interrupt {
     /// Starts catching Ctrl-C, so that it does not end the program.
     pub(crate) fn watch() -> Self {
         let pressed = CancellationToken::new();
-        let told = pressed.clone();
+        let token = pressed.clone();
         let watch = tokio::spawn(async move {
             if tokio::signal::ctrl_c().await.is_ok() {
-                told.cancel();
+                token.cancel();
             }
         });
         Self {

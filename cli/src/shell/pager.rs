@@ -18,7 +18,7 @@ const LINES_KEPT: usize = 2;
 /// The default of `LESS`. Colours work, and the text stays on the screen afterwards.
 const LESS_OPTIONS: &str = "FRX";
 /// This is appended to `PAGER`. If that program does not exist, `sh` says so, and `cat` shows the text.
-const OR_SCREEN: &str = "\ncase $? in 126|127) exec cat;; esac";
+const CAT_FALLBACK: &str = "\ncase $? in 126|127) exec cat;; esac";
 /// Exit code of a program that Ctrl-C has ended.
 const INTERRUPTED: i32 = 130;
 
@@ -26,7 +26,7 @@ const INTERRUPTED: i32 = 130;
 #[derive(Debug, Default)]
 pub(crate) struct Pager {
     pub(crate) is_on: bool,
-    keys: Arc<Keys>,
+    ctrl_c: Arc<CtrlC>,
 }
 
 impl Pager {
@@ -34,9 +34,9 @@ impl Pager {
     pub(crate) fn at_terminal(is_interactive: bool) -> Self {
         Self {
             is_on: true,
-            keys: Arc::new(Keys {
+            ctrl_c: Arc::new(CtrlC {
                 ends_program: !is_interactive,
-                ..Keys::default()
+                ..CtrlC::default()
             }),
         }
     }
@@ -53,11 +53,11 @@ impl Pager {
                 columns: usize::from(size.ws_col).max(1),
                 column: 0,
             }),
-            held: Vec::new(),
+            buffer: Vec::new(),
             pager: None,
             pager_input: None,
-            was_left: false,
-            keys: Arc::clone(&self.keys),
+            was_quit: false,
+            ctrl_c: Arc::clone(&self.ctrl_c),
         }
     }
 }
@@ -94,17 +94,17 @@ pub(crate) struct Screen<'o> {
     out: &'o mut (dyn Write + Send),
     /// The space left on the screen, or `None` if output is not being buffered.
     room: Option<ScreenSpace>,
-    held: Vec<u8>,
+    buffer: Vec<u8>,
     pager: Option<Child>,
     pager_input: Option<Escaping<ChildStdin>>,
-    was_left: bool,
-    keys: Arc<Keys>,
+    was_quit: bool,
+    ctrl_c: Arc<CtrlC>,
 }
 
 impl Screen<'_> {
     /// Whether the user quit the pager before the end of the output. Writes fail from then on.
-    pub(crate) fn was_left(&self) -> bool {
-        self.was_left
+    pub(crate) fn was_quit(&self) -> bool {
+        self.was_quit
     }
 
     pub(crate) fn close(&mut self) -> io::Result<()> {
@@ -112,24 +112,24 @@ impl Screen<'_> {
             // Close the pager's input to signal the end of the output.
             self.pager_input = None;
             let ended = pager.wait();
-            self.keys.are_lent.store(false, Ordering::Relaxed);
+            self.ctrl_c.is_paging.store(false, Ordering::Relaxed);
             ended?;
         }
         self.room = None;
-        self.out.write_all(&std::mem::take(&mut self.held))?;
+        self.out.write_all(&std::mem::take(&mut self.buffer))?;
         self.out.flush()
     }
 
     /// Starts the pager and sends it the buffered output. If there is no pager, prints directly.
     fn open(&mut self) -> io::Result<()> {
         self.room = None;
-        let held = std::mem::take(&mut self.held);
+        let buffer = std::mem::take(&mut self.buffer);
         self.pager = start();
         if let Some(pager) = &mut self.pager {
             self.pager_input = pager.stdin.take().map(Escaping::new);
-            self.keys.lend();
+            self.ctrl_c.begin_paging();
         }
-        self.write_all(&held)
+        self.write_all(&buffer)
     }
 }
 
@@ -138,14 +138,14 @@ impl Write for Screen<'_> {
         if let Some(input) = &mut self.pager_input {
             let written = input.write(text);
             let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
-            self.was_left |= written.as_ref().is_err_and(is_gone);
+            self.was_quit |= written.as_ref().is_err_and(is_gone);
             return written;
         }
         let Some(room) = &mut self.room else {
             return self.out.write(text);
         };
         let fits = room.takes(text);
-        self.held.extend_from_slice(text);
+        self.buffer.extend_from_slice(text);
         if !fits {
             self.open()?;
         }
@@ -178,7 +178,7 @@ fn start() -> Option<Child> {
     match std::env::var_os("PAGER") {
         Some(own) if own.to_string_lossy().trim().is_empty() => None,
         Some(mut own) => {
-            own.push(OR_SCREEN);
+            own.push(CAT_FALLBACK);
             let mut shell = Command::new("sh");
             shell.args([OsStr::new("-c"), &own]);
             run(shell)
@@ -189,26 +189,26 @@ fn start() -> Option<Child> {
 
 /// Decides what Ctrl-C does. The terminal sends it to the pager and to this program alike.
 #[derive(Debug, Default)]
-struct Keys {
+struct CtrlC {
     /// Whether a pager has the terminal.
-    are_lent: AtomicBool,
+    is_paging: AtomicBool,
     /// Whether Ctrl-C ends the program while no pager is running.
     ends_program: bool,
     watch: OnceLock<()>,
 }
 
-impl Keys {
-    fn lend(self: &Arc<Self>) {
-        self.are_lent.store(true, Ordering::Relaxed);
+impl CtrlC {
+    fn begin_paging(self: &Arc<Self>) {
+        self.is_paging.store(true, Ordering::Relaxed);
         self.watch.get_or_init(|| {
             // This handler replaces Ctrl-C's default action for good. If it cannot be installed, the pager still works.
             let Ok(mut presses) = signal(SignalKind::interrupt()) else {
                 return;
             };
-            let keys = Arc::clone(self);
+            let ctrl_c = Arc::clone(self);
             tokio::spawn(async move {
                 while presses.recv().await.is_some() {
-                    if keys.ends_program && !keys.are_lent.load(Ordering::Relaxed) {
+                    if ctrl_c.ends_program && !ctrl_c.is_paging.load(Ordering::Relaxed) {
                         std::process::exit(INTERRUPTED);
                     }
                 }

@@ -17,12 +17,12 @@ const BLOB_BYTES_SHOWN: usize = 32;
 
 /// Statistics from reading and printing a response.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Read {
+pub(crate) struct ReadStats {
     pub(crate) rows: u64,
     /// The time spent waiting for the node.
     pub(crate) waited: Duration,
     /// Whether the user stopped reading before the end.
-    pub(crate) is_in_part: bool,
+    pub(crate) is_partial: bool,
     /// This is shown after the rows, when the pager is closed.
     pub(crate) note: Option<String>,
 }
@@ -64,7 +64,7 @@ pub(crate) fn literal(value: &Value) -> String {
         Value::Blob(bytes) => {
             let mut text = String::from("x'");
             for byte in bytes.iter().take(BLOB_BYTES_SHOWN) {
-                let _ = write!(text, "{byte:02x}"); // A String takes everything.
+                let _ = write!(text, "{byte:02x}"); // Writing to a String cannot fail.
             }
             if bytes.len() > BLOB_BYTES_SHOWN {
                 let _ = write!(text, "…' ({} bytes)", bytes.len());
@@ -77,7 +77,11 @@ pub(crate) fn literal(value: &Value) -> String {
 }
 
 /// Returns the summary line below a result: row counts, time, the node that served it, and the bookmark.
-pub(crate) fn summary(answers: &Answers<UnreadResult>, read: &Read, row_id: Option<i64>) -> String {
+pub(crate) fn summary(
+    answers: &Answers<UnreadResult>,
+    read: &ReadStats,
+    row_id: Option<i64>,
+) -> String {
     let meta = answers.results.last().map(|result| &result.meta);
     let served_by = match (&answers.served_by, meta) {
         (Some(served_by), _) => Some((served_by.region.clone(), served_by.role.clone())),
@@ -88,13 +92,13 @@ pub(crate) fn summary(answers: &Answers<UnreadResult>, read: &Read, row_id: Opti
         (None, None) => None,
     };
     // A result's meta follows its rows, so it is unknown if they were not all read.
-    let mut counts = if read.is_in_part {
+    let mut counts = if read.is_partial {
         "not read to the end".to_owned()
     } else {
         counts(&answers.results, read.rows)
     };
     if let Some(id) = row_id {
-        let _ = write!(counts, ", last row id {id}"); // A String takes everything.
+        let _ = write!(counts, ", last row id {id}"); // Writing to a String cannot fail.
     }
     let mut parts = vec![counts, milliseconds(read.waited)];
     parts.extend(served_by.map(|(region, role)| terminal::escape(&format!("{region} {role}"))));

@@ -5,7 +5,7 @@ use tidemark_protocol::sql::{TokenKind, tokens};
 const CHANGES_ROWS: [&str; 4] = ["insert", "replace", "update", "delete"];
 const CHANGES_SCHEMA: [&str; 5] = ["create", "alter", "drop", "analyze", "reindex"];
 /// The functions that report what the connection did before.
-const OF_CONNECTION: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
+const STATE_FUNCTIONS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
 
 /// What a statement does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,7 +17,7 @@ pub(crate) enum Kind {
     /// SAVEPOINT, RELEASE or ROLLBACK TO.
     Savepoint,
     /// VACUUM or `PRAGMA foreign_keys=…`, which work only outside of a transaction.
-    Outside,
+    NoTransaction,
     Read,
     /// An INSERT of given values that either adds its rows or fails.
     Insert,
@@ -44,7 +44,7 @@ impl Kind {
         } else if first.is_any(&["savepoint", "release", "rollback"]) {
             Self::Savepoint
         } else if first.is("vacuum") || setting(statement).is_some_and(|it| it == "foreign_keys") {
-            Self::Outside
+            Self::NoTransaction
         } else if first.is_any(&["select", "values", "explain"])
             || (first.is("with") && !has(&["into", "update", "delete"]))
         {
@@ -63,7 +63,7 @@ impl Kind {
     }
 
     /// Whether this is a transaction control statement, including those for savepoints.
-    pub(crate) fn controls(self) -> bool {
+    pub(crate) fn is_control(self) -> bool {
         matches!(
             self,
             Self::Begin | Self::Commit | Self::Rollback | Self::Savepoint
@@ -106,8 +106,8 @@ pub(crate) fn is_temporary(statement: &str) -> bool {
 }
 
 /// Whether a statement asks for something that SQLite keeps per connection.
-pub(crate) fn asks_connection(statement: &str) -> bool {
-    names(statement).any(|name| name.starts_with("pragma_") || OF_CONNECTION.contains(&&*name))
+pub(crate) fn needs_connection(statement: &str) -> bool {
+    names(statement).any(|name| name.starts_with("pragma_") || STATE_FUNCTIONS.contains(&&*name))
 }
 
 /// The keywords and names of a statement, in lower case.
@@ -132,7 +132,7 @@ mod tests {
             ("END TRANSACTION;", Kind::Commit),
             ("rollback -- to the start\n;", Kind::Rollback),
             ("ROLLBACK TRANSACTION TO a", Kind::Savepoint),
-            ("pragma main.\"Foreign_Keys\"(0)", Kind::Outside),
+            ("pragma main.\"Foreign_Keys\"(0)", Kind::NoTransaction),
             ("PRAGMA foreign_keys;", Kind::Other),
             (
                 "WITH a AS (SELECT replace('x', 'y', 'z')) SELECT * FROM a",
@@ -153,9 +153,9 @@ mod tests {
 
     #[test]
     fn state_of_the_connection_is_recognised() {
-        assert!(asks_connection("SELECT 1 + Changes ()"));
-        assert!(asks_connection("SELECT * FROM pragma_foreign_keys"));
-        assert!(!asks_connection("SELECT 'changes()'"));
+        assert!(needs_connection("SELECT 1 + Changes ()"));
+        assert!(needs_connection("SELECT * FROM pragma_foreign_keys"));
+        assert!(!needs_connection("SELECT 'changes()'"));
         assert!(affects_reads("PRAGMA case_sensitive_like = 1"));
         assert!(!affects_reads("PRAGMA table_info(t)"));
     }

@@ -20,7 +20,7 @@ pub(crate) const STATEMENTS_MAX: usize = 2_000;
 /// Bytes of SQL after which a request takes no further statement.
 pub(crate) const BYTES_MAX: usize = 4 << 20;
 /// The batch size of autocommit INSERTs grows while a request takes less than this.
-const QUICK: Duration = Duration::from_millis(200);
+const BATCH_TIME: Duration = Duration::from_millis(200);
 
 /// One statement.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,10 +68,10 @@ impl StatementQueue {
             .iter()
             .map(|sql| QueuedStatement::new(sql))
             .collect();
-        let is_controlled = steps.iter().any(|step| step.kind.controls());
+        let is_controlled = steps.iter().any(|step| step.kind.is_control());
         let mut group = Vec::new();
         for step in steps {
-            if is_controlled || step.kind == Kind::Outside {
+            if is_controlled || step.kind == Kind::NoTransaction {
                 self.push_group(std::mem::take(&mut group));
                 self.push_group(vec![step]);
             } else {
@@ -95,7 +95,7 @@ impl StatementQueue {
     pub(crate) fn next(&mut self, in_transaction: bool, has_settings: bool) -> Option<Request> {
         let group = self.groups.pop_front()?;
         let is_query = |step: &QueuedStatement| {
-            step.kind == Kind::Read && !statement_kind::asks_connection(&step.sql)
+            step.kind == Kind::Read && !statement_kind::needs_connection(&step.sql)
         };
         if !in_transaction && !has_settings && group.iter().all(is_query) {
             let texts: Vec<String> = group.into_iter().map(|step| step.sql).collect();
@@ -136,7 +136,11 @@ impl StatementQueue {
 
     /// Adapts the batch size to how long `count` autocommit statements took, so that no request nears its deadline.
     pub(crate) fn record_duration(&mut self, count: usize, took: Duration) {
-        self.inserts_ahead = if took < QUICK { 2 * count } else { count / 2 };
+        self.inserts_ahead = if took < BATCH_TIME {
+            2 * count
+        } else {
+            count / 2
+        };
     }
 
     /// Makes a plain BEGIN wait for the write lock if a write is known to follow. Otherwise that write would fail
@@ -157,7 +161,8 @@ impl StatementQueue {
         in_transaction: bool,
     ) -> bool {
         let (first, last) = (&steps[0], &steps[steps.len() - 1]);
-        let is_plain = |step: &QueuedStatement| !step.kind.controls() && step.kind != Kind::Outside;
+        let is_plain =
+            |step: &QueuedStatement| !step.kind.is_control() && step.kind != Kind::NoTransaction;
         let goes_on = is_plain(last) && (last.is_wrapped || !last.kind.may_have_rows());
         if in_transaction {
             return goes_on && is_plain(next);
@@ -192,7 +197,7 @@ mod tests {
             all.push(match request {
                 Request::Queries(text) => format!("query {text}"),
                 Request::Steps(steps) => {
-                    if let Some(step) = steps.iter().rfind(|step| step.kind.controls()) {
+                    if let Some(step) = steps.iter().rfind(|step| step.kind.is_control()) {
                         is_open = matches!(step.kind, Kind::Begin | Kind::Savepoint);
                     }
                     let texts = steps.iter().map(|step| step.sql.trim_end_matches(';'));

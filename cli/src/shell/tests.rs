@@ -46,9 +46,15 @@ impl MockServer {
         Self { url, asked }
     }
 
-    fn interpreter(&self, form: Form) -> Interpreter {
+    fn interpreter(&self, form: OutputStyle) -> Interpreter {
         let deadline = Duration::from_secs(10);
-        Interpreter::new(Target::at(&self.url), deadline, form, Scope::Unconstrained).unwrap()
+        Interpreter::new(
+            Target::at(&self.url),
+            deadline,
+            form,
+            SessionMode::Unconstrained,
+        )
+        .unwrap()
     }
 
     fn bodies(&self) -> Vec<String> {
@@ -142,7 +148,7 @@ async fn said(interpreter: &mut Interpreter, text: &str) -> anyhow::Result<Strin
 async fn piped_lines_become_whole_statements_and_the_last_needs_no_semicolon() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, ONE_ROW), (200, ONE_ROW)]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     let pipe: &[u8] = b"\n.open shop\n-- a remark\nSELECT 1,\n ';';\n\n SELECT 2";
     let mut out = Vec::new();
     read_pipe(&mut interpreter, Box::new(pipe), &mut out)
@@ -162,7 +168,7 @@ async fn piped_lines_become_whole_statements_and_the_last_needs_no_semicolon() {
 async fn comments_in_a_pipe_may_precede_commands_and_the_end() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, ONE_ROW)]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     let pipe: &[u8] =
         b"-- the shop\n/* of\nAda */\n.open shop\nSELECT\n.5;\n/* that\nis all */\n-- really";
     let mut out = Vec::new();
@@ -181,7 +187,7 @@ async fn a_cr_ends_a_line_except_in_a_string() {
     let shop = database("shop");
     for input in [sql, &format!(".read {}\r", file.path().display())] {
         let server = MockServer::start(&[(200, &shop), (200, ONE_ROW)]).await;
-        let mut interpreter = server.interpreter(Form::Tables);
+        let mut interpreter = server.interpreter(OutputStyle::Tables);
         let pipe = io::Cursor::new(format!(".open shop\r{input}"));
         let ended = read_pipe(&mut interpreter, Box::new(pipe), &mut Vec::new()).await;
         ended.unwrap();
@@ -189,7 +195,9 @@ async fn a_cr_ends_a_line_except_in_a_string() {
     }
 
     use tidemark_protocol::dump::{FIRST_LINE, SECOND_LINE};
-    let mut interpreter = MockServer::start(&[]).await.interpreter(Form::Tables);
+    let mut interpreter = MockServer::start(&[])
+        .await
+        .interpreter(OutputStyle::Tables);
     let pipe = io::Cursor::new([FIRST_LINE, SECOND_LINE].concat().replace('\n', "\r"));
     let ended = read_pipe(&mut interpreter, Box::new(pipe), &mut Vec::new()).await;
     assert!(ended.unwrap_err().to_string().contains("cut off"));
@@ -199,7 +207,7 @@ async fn a_cr_ends_a_line_except_in_a_string() {
 async fn pipe_ends_at_the_first_error() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (400, REFUSED), (200, ONE_ROW)]).await;
-    let mut interpreter = server.interpreter(Form::Json);
+    let mut interpreter = server.interpreter(OutputStyle::Json);
     let pipe: &[u8] = b".open shop\nSELECT * FROM t;\nSELECT 1;\n";
     let mut out = Vec::new();
     let error = read_pipe(&mut interpreter, Box::new(pipe), &mut out)
@@ -216,7 +224,7 @@ async fn pipe_ends_at_the_first_error() {
 async fn json_has_one_document_per_result() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, &two_results())]).await;
-    let mut interpreter = server.interpreter(Form::Json);
+    let mut interpreter = server.interpreter(OutputStyle::Json);
     said(&mut interpreter, ".open shop").await.unwrap();
     let out = said(&mut interpreter, "SELECT 1; DELETE FROM t")
         .await
@@ -234,7 +242,7 @@ async fn json_has_one_document_per_result() {
 async fn interactive_summary_has_rows_changes_region_role_and_state() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, &two_results())]).await;
-    let mut interpreter = server.interpreter(Form::Interactive);
+    let mut interpreter = server.interpreter(OutputStyle::Interactive);
     assert_eq!(interpreter.prompt(), "tidemark> ");
     said(&mut interpreter, ".open shop").await.unwrap();
     assert_eq!(interpreter.prompt(), "shop> ");
@@ -262,7 +270,7 @@ async fn session_command_begins_a_new_session() {
     let shop = database("shop");
     let one = (200, ONE_ROW);
     let server = MockServer::start(&[(200, &shop), one, one, one, one]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     said(&mut interpreter, ".open shop").await.unwrap();
     said(&mut interpreter, "SELECT 1").await.unwrap();
     said(&mut interpreter, "SELECT 1").await.unwrap();
@@ -300,7 +308,7 @@ async fn preview_says_what_becomes_of_each_table() {
         "rows_only_now":0,"rows_only_then":3,"rows_changed":0}]},"success":true}"#;
     let none = r#"{"result":{"differences":[]},"success":true}"#;
     let server = MockServer::start(&[(200, &shop), (200, differences), (200, none)]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     said(&mut interpreter, ".open shop").await.unwrap();
     let preview = format!(".preview {BOOKMARK}");
     let shown = said(&mut interpreter, &preview).await.unwrap();
@@ -318,7 +326,7 @@ async fn database_that_does_not_exist_is_not_opened() {
     let shop = database("shop");
     let missing = r#"{"result":null,"errors":[{"code":7404,"message":"not found"}]}"#;
     let server = MockServer::start(&[(200, &shop), (404, missing)]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     said(&mut interpreter, ".open shop").await.unwrap();
     assert!(said(&mut interpreter, ".open shed").await.is_err());
     assert_eq!(interpreter.prompt(), "shop> ");
@@ -329,7 +337,7 @@ async fn database_that_does_not_exist_is_not_opened() {
 async fn file_is_one_request() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, &two_results())]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     said(&mut interpreter, ".open shop").await.unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "SELECT 1;\nDELETE FROM t;\n").unwrap();
@@ -355,7 +363,7 @@ async fn file_is_one_request() {
 #[tokio::test]
 async fn without_a_database_sql_is_refused_with_the_way_out() {
     let server = MockServer::start(&[]).await;
-    let error = said(&mut server.interpreter(Form::Tables), "SELECT 1")
+    let error = said(&mut server.interpreter(OutputStyle::Tables), "SELECT 1")
         .await
         .unwrap_err();
     assert!(error.to_string().contains(".open NAME"), "{error:#}");
@@ -368,7 +376,7 @@ async fn typed_transaction_shows_rows_at_once_and_in_the_prompt() {
     let ended = steps(&[DONE], "", true);
     let server =
         MockServer::start(&[(200, &shop), (200, &begun), (200, &row), (200, &ended)]).await;
-    let mut interpreter = server.interpreter(Form::Interactive);
+    let mut interpreter = server.interpreter(OutputStyle::Interactive);
     interpreter.start(Some("shop")).await.unwrap();
     said(&mut interpreter, "BEGIN;").await.unwrap();
     let shown = said(&mut interpreter, "SELECT 1;").await.unwrap();
@@ -390,7 +398,7 @@ async fn statements_of_a_lost_transaction_are_not_sent() {
     for lost in [&steps(&["null"], timeout, false), "{"] {
         let answers = [(200, &*shop), (200, &begun), (200, lost), (200, &ended)];
         let server = MockServer::start(&answers).await;
-        let mut interpreter = server.interpreter(Form::Interactive);
+        let mut interpreter = server.interpreter(OutputStyle::Interactive);
         interpreter.start(Some("shop")).await.unwrap();
         said(&mut interpreter, "BEGIN;").await.unwrap();
         for sql in ["DELETE FROM a;", "DELETE FROM b;", "SELECT 1;"] {
@@ -424,7 +432,7 @@ async fn commit_of_unknown_outcome_is_asked_for_again() {
         (200, &committed),
     ];
     let server = MockServer::start(&answers).await;
-    let mut interpreter = server.interpreter(Form::Interactive);
+    let mut interpreter = server.interpreter(OutputStyle::Interactive);
     interpreter.start(Some("shop")).await.unwrap();
     said(&mut interpreter, "BEGIN;").await.unwrap();
     let shown = said(&mut interpreter, "COMMIT;").await.unwrap();
@@ -437,7 +445,7 @@ async fn piped_text_that_ends_inside_a_transaction_fails_and_is_rolled_back() {
     let shop = database("shop");
     let (begun, ended) = (steps(&[DONE, CHANGED], "", false), steps(&[DONE], "", true));
     let server = MockServer::start(&[(200, &shop), (200, &begun), (200, &ended)]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     interpreter.expect_script();
     interpreter.start(Some("shop")).await.unwrap();
     let pipe: &[u8] = b"BEGIN;\nDELETE FROM t;\n";
@@ -459,7 +467,7 @@ async fn long_table_is_one_table() {
     );
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, &body)]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     said(&mut interpreter, ".open shop").await.unwrap();
     let table = said(&mut interpreter, "SELECT * FROM t").await.unwrap();
     let lines: Vec<&str> = table.lines().collect();
@@ -481,7 +489,7 @@ async fn rows_look_as_the_mode_says() {
     let shop = database("shop");
     let rows = (200, THREE_ROWS);
     let server = MockServer::start(&[(200, &shop), rows, rows, rows, rows]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     said(&mut interpreter, ".open shop").await.unwrap();
     for (mode, want) in [
         ("csv", "id,t\n1,\"a,b\"\n2,\n3,\"x|y\nz\"\n"),
@@ -513,10 +521,10 @@ async fn drop_asks_for_the_name() {
     let known = (200, shop.as_str());
     let gone = r#"{"result":null,"success":true,"errors":[],"messages":[]}"#;
     let server = MockServer::start(&[known, known, known, (200, gone)]).await;
-    let mut interpreter = server.interpreter(Form::Interactive);
+    let mut interpreter = server.interpreter(OutputStyle::Interactive);
     said(&mut interpreter, ".open shop").await.unwrap();
     said(&mut interpreter, ".drop shop").await.unwrap();
-    assert_eq!(interpreter.wanted(), Wanted::Line);
+    assert_eq!(interpreter.input_kind(), InputKind::Line);
     let error = said(&mut interpreter, "").await.unwrap_err();
     assert!(
         error.to_string().contains("nothing was deleted"),
@@ -540,7 +548,7 @@ async fn insert_shows_the_id_of_its_row() {
     let two_rows = r#"{"cols":[],"rows":[],"affected_row_count":2,"rows_written":2}"#;
     let inserted = steps(&[DONE, CHANGED, two_rows, DONE], "", true);
     let server = MockServer::start(&[(200, &shop), (200, &inserted), (200, &inserted)]).await;
-    let mut interpreter = server.interpreter(Form::Interactive);
+    let mut interpreter = server.interpreter(OutputStyle::Interactive);
     said(&mut interpreter, ".open shop").await.unwrap();
     let sql = "INSERT INTO t VALUES (1);; UPDATE t SET a = 2;";
     let out = said(&mut interpreter, sql).await.unwrap();
@@ -553,7 +561,7 @@ async fn insert_shows_the_id_of_its_row() {
 async fn past_is_read_until_the_present_is_asked_for() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, ONE_ROW), (200, ONE_ROW)]).await;
-    let mut interpreter = server.interpreter(Form::Tables);
+    let mut interpreter = server.interpreter(OutputStyle::Tables);
     said(&mut interpreter, ".open shop").await.unwrap();
     said(&mut interpreter, ".at 2026-12-17T23:49:31Z")
         .await

@@ -2,12 +2,12 @@
 
 use std::io::{self, BufRead as _, BufReader, BufWriter, Cursor, Read, Seek as _, Write as _};
 
-use tidemark_protocol::dump::EndCheck;
+use tidemark_protocol::dump::TruncationCheck;
 
 /// A reader that yields whole lines as soon as they arrive. Reading fails at a truncated export.
 pub(super) struct WholeExports<R> {
     input: BufReader<R>,
-    check: EndCheck,
+    check: TruncationCheck,
     /// Checked input that is ready to be read.
     ready: Box<dyn Read + Send>,
 }
@@ -16,7 +16,7 @@ impl<R: Read> WholeExports<R> {
     pub(super) fn new(input: BufReader<R>) -> Self {
         Self {
             input,
-            check: EndCheck::default(),
+            check: TruncationCheck::default(),
             ready: Box::new(io::empty()),
         }
     }

@@ -27,7 +27,7 @@ use super::Latest;
 use super::watches::{Entry, Watches};
 use crate::client::Client;
 use crate::error::Error;
-use crate::reconnect::{self, Break, Connected, Reconnect, SILENCE_MAX};
+use crate::reconnect::{self, Connected, Disconnect, Reconnect, SILENCE_MAX};
 use crate::session_state::SessionState;
 use crate::target::Target;
 use crate::transport::{Call, Effect};
@@ -104,7 +104,7 @@ impl SharedSocket {
             retry_at: None,
             stale_nodes: 0,
         };
-        task.obey(add);
+        task.handle(add);
         tokio::spawn(task.run());
         (Registration { id, commands }, latest)
     }
@@ -126,7 +126,7 @@ impl Task {
         if let Err(error) = self.stay_connected().await {
             self.commands.close();
             while let Some(command) = self.commands.recv().await {
-                self.obey(command);
+                self.handle(command);
             }
             self.watches.end(&error);
         }
@@ -139,7 +139,7 @@ impl Task {
         loop {
             tokio::select! {
                 command = self.commands.recv() => match command {
-                    Some(command) => self.obey(command),
+                    Some(command) => self.handle(command),
                     None => return Ok(()),
                 },
                 connected = self.reconnect.connect(|| call(&client, &path)) => match connected? {
@@ -154,7 +154,7 @@ impl Task {
     }
 
     /// Uses one connection until it breaks, or no watch is left.
-    async fn serve(&mut self, client: &Client, response: Response) -> Result<(), Break> {
+    async fn serve(&mut self, client: &Client, response: Response) -> Result<(), Disconnect> {
         let (mut sink, mut incoming) = upgrade(client, response).await?.split();
         // Writing must not hold up reading, or both sides could wait for each other.
         let (outbox, mut unsent) = mpsc::channel::<Vec<ClientMessage>>(1);
@@ -174,47 +174,47 @@ impl Task {
             token: None,
             values: Some("exact".to_owned()),
         }];
-        let mut heard = Instant::now();
+        let mut received = Instant::now();
         self.watches.start_over();
         loop {
             if due.is_empty() {
                 due = self.watches.outgoing(state.bookmark());
             }
             tokio::select! {
-                () = &mut writing => return Err(Break::closed()),
-                Ok(room) = outbox.reserve(), if !due.is_empty() => room.send(std::mem::take(&mut due)),
+                () = &mut writing => return Err(Disconnect::closed()),
+                Ok(permit) = outbox.reserve(), if !due.is_empty() => permit.send(std::mem::take(&mut due)),
                 command = self.commands.recv() => match command {
-                    Some(command) => self.obey(command),
+                    Some(command) => self.handle(command),
                     None => return Ok(()),
                 },
                 Ok(()) = bookmarks.changed() => {}
                 message = incoming.next() => match message {
                     Some(Ok(Message::Text(text))) => {
-                        heard = Instant::now();
-                        self.take(serde_json::from_str(&text).map_err(Break::unreadable)?)?;
+                        received = Instant::now();
+                        self.take(serde_json::from_str(&text).map_err(Disconnect::unreadable)?)?;
                     }
-                    None | Some(Ok(Message::Close(_))) => return Err(Break::closed()),
+                    None | Some(Ok(Message::Close(_))) => return Err(Disconnect::closed()),
                     Some(Ok(_)) => {}
-                    Some(Err(SocketError::Capacity(error))) => return Err(Break::unreadable(error)),
-                    Some(Err(error)) => return Err(Break::Cut(error.to_string())),
+                    Some(Err(SocketError::Capacity(error))) => return Err(Disconnect::unreadable(error)),
+                    Some(Err(error)) => return Err(Disconnect::Cut(error.to_string())),
                 },
-                () = sleep_until(self.retry_at.unwrap_or(heard)), if self.retry_at.is_some() => {
+                () = sleep_until(self.retry_at.unwrap_or(received)), if self.retry_at.is_some() => {
                     self.retry_at = None;
                     self.watches.retry_postponed();
                 }
-                () = sleep_until(heard + SILENCE_MAX) => return Err(Break::silence()),
+                () = sleep_until(received + SILENCE_MAX) => return Err(Disconnect::silence()),
             }
         }
     }
 
-    fn obey(&mut self, command: Command) {
+    fn handle(&mut self, command: Command) {
         match command {
             Command::Add(id, entry) => self.watches.add(id, entry),
             Command::Remove(id) => self.watches.remove(id),
         }
     }
 
-    fn take(&mut self, message: ServerMessage) -> Result<(), Break> {
+    fn take(&mut self, message: ServerMessage) -> Result<(), Disconnect> {
         match message {
             ServerMessage::State {
                 bookmark,
@@ -239,7 +239,7 @@ impl Task {
                 let nodes = self.shared.target.client().nodes().count();
                 self.stale_nodes = (self.stale_nodes + 1) % (nodes + 1);
                 if nodes > 1 && self.stale_nodes > 0 {
-                    return Err(Break::stale(&message));
+                    return Err(Disconnect::stale(&message));
                 }
             }
             ServerMessage::Error {
@@ -256,7 +256,7 @@ impl Task {
                     message,
                 });
                 let Some(id) = id else {
-                    return Err(Break::Failed(error));
+                    return Err(Disconnect::Failed(error));
                 };
                 if self.watches.refuse(id, error) {
                     let (_, pause) = self.shared.target.client().backoff();
@@ -281,13 +281,16 @@ fn call(client: &Client, path: &str) -> Call {
     call
 }
 
-async fn upgrade(client: &Client, response: Response) -> Result<WebSocketStream<Upgraded>, Break> {
+async fn upgrade(
+    client: &Client,
+    response: Response,
+) -> Result<WebSocketStream<Upgraded>, Disconnect> {
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let reason = "it is no WebSocket: check the URL, and that proxies pass upgrades on";
-        return Err(Break::unreadable(reason));
+        return Err(Disconnect::unreadable(reason));
     }
     let upgraded = response.upgrade().await;
-    let connection = upgraded.map_err(|error| Break::Cut(with_causes(&error)))?;
+    let connection = upgraded.map_err(|error| Disconnect::Cut(with_causes(&error)))?;
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
         .max_message_size(Some(client.answer_bytes_max()))

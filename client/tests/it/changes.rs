@@ -10,7 +10,7 @@ use tidemark_client::{
     TypedRow as _,
 };
 
-use crate::mock_server::{MockServer, Reply, bookmark, nobody, quick, skip};
+use crate::mock_server::{MockServer, Reply, bookmark, dead_url, quick, skip};
 
 const STALE: &str = "{\"type\":\"stale\",\"message\":\"no source\"}\n";
 
@@ -178,7 +178,7 @@ async fn only_the_first_connection_is_given_up() {
             .build()
             .unwrap()
     };
-    let hasty = within(Duration::from_millis(20), nobody().await);
+    let hasty = within(Duration::from_millis(20), dead_url().await);
     let refused = open(&hasty).await.unwrap_err();
     assert_eq!(refused.kind(), Some(FailureKind::Unavailable));
 

@@ -9,7 +9,7 @@ use tidemark_client::{Client, Error, FailureKind, SessionStart};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
 
-use crate::mock_server::{MockServer, Reply, Request, mute, nobody, quick, skip};
+use crate::mock_server::{MockServer, Reply, Request, dead_url, quick, silent_server, skip};
 
 const BOOKMARK: &str = "00000001-00000000-00000001-000000000000000000000000deadbeef";
 
@@ -197,7 +197,7 @@ async fn silence_until_the_deadline_is_unknown_for_a_query_and_failed_for_a_ques
 
 #[tokio::test]
 async fn refused_connection_is_failed_never_unknown() {
-    let client = quick(Client::builder(nobody().await))
+    let client = quick(Client::builder(dead_url().await))
         .deadline(Duration::from_millis(200))
         .build()
         .unwrap();
@@ -234,7 +234,7 @@ async fn program_that_wakes_too_late_makes_no_try_that_could_only_end_in_doubt()
 #[tokio::test]
 async fn next_node_is_asked_when_the_first_cannot_be_reached_and_is_kept() {
     let server = MockServer::start([fine(), fine()]).await;
-    let client = quick(Client::builder(nobody().await))
+    let client = quick(Client::builder(dead_url().await))
         .url(server.url())
         .build()
         .unwrap();
@@ -246,7 +246,7 @@ async fn next_node_is_asked_when_the_first_cannot_be_reached_and_is_kept() {
 }
 
 /// Runs two writes against two nodes. The first sends `reply`, and the second succeeds. Returns each node's requests.
-async fn turns_away_from(reply: Reply) -> (Vec<Request>, Vec<Request>) {
+async fn fail_over_after(reply: Reply) -> (Vec<Request>, Vec<Request>) {
     let first = MockServer::start([reply]).await;
     let second = MockServer::start([fine(), fine()]).await;
     let client = quick(Client::builder(first.url()))
@@ -284,7 +284,7 @@ async fn next_node_takes_over_from_one_that_goes_whatever_it_did_last() {
         ),
         ("a balancer's page", Reply::foreign(502, "bad gateway")),
     ] {
-        let (first, second) = turns_away_from(reply).await;
+        let (first, second) = fail_over_after(reply).await;
         assert_eq!((first.len(), second.len()), (1, 2), "{case}");
         let id = |asked: &Request| asked.header("tidemark-request-id").map(str::to_owned);
         assert_eq!(
@@ -330,7 +330,7 @@ async fn when_every_node_asks_to_stay_away_the_longest_wait_counts_once_all_were
 
 #[tokio::test]
 async fn silent_node_is_left_and_one_that_lives_may_take_its_time() {
-    let (_listener, url) = mute().await;
+    let (_listener, url) = silent_server().await;
     let second = MockServer::start([fine()]).await;
     let client = quick(Client::builder(url))
         .url(second.url())
@@ -437,7 +437,7 @@ async fn failure_that_is_too_long_to_read_is_still_one() {
 /// A node that shuts down gracefully refuses new connections, but answers the requests in flight.
 #[tokio::test]
 async fn answer_of_a_node_that_takes_no_more_connections_is_waited_for() {
-    let (listener, url) = mute().await;
+    let (listener, url) = silent_server().await;
     let second = MockServer::start([fine()]).await;
     let client = quick(Client::builder(url)).url(second.url());
     let client = client.build().unwrap();
@@ -445,7 +445,7 @@ async fn answer_of_a_node_that_takes_no_more_connections_is_waited_for() {
     let (mut stream, _) = listener.accept().await.unwrap();
     drop(listener);
     // Wait until a second client, started later, has given up on a silent node. By then the first client has tried a health check too.
-    let (_silent, url) = mute().await;
+    let (_silent, url) = silent_server().await;
     let third = MockServer::start([fine()]).await;
     let other = quick(Client::builder(url)).url(third.url());
     let other = other.build().unwrap().database("s");

@@ -274,14 +274,14 @@ pub(crate) async fn skip(time: Duration) {
 }
 
 /// A listener, and its URL, that accepts connections but never responds, like a frozen node.
-pub(crate) async fn mute() -> (TcpListener, String) {
+pub(crate) async fn silent_server() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     (listener, url)
 }
 
 /// URL of a closed port.
-pub(crate) async fn nobody() -> String {
+pub(crate) async fn dead_url() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }

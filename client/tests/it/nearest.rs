@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tidemark_client::{Client, SessionStart};
 
-use crate::mock_server::{MockServer, Reply, mute, nobody, quick};
+use crate::mock_server::{MockServer, Reply, dead_url, quick, silent_server};
 
 const BOOKMARK: &str = "00000001-00000000-00000001-000000000000000000000000deadbeef";
 const CLUSTER: &str = "00000000000000c1";
@@ -44,7 +44,7 @@ fn nearest(given: &MockServer) -> Client {
 }
 
 /// Probes until the client ranks the nodes in `order` and uses the first. Load can make a near node seem far for a while.
-async fn look_until(client: &Client, order: &[&MockServer]) {
+async fn probe_until(client: &Client, order: &[&MockServer]) {
     let wanted = Vec::from_iter(order.iter().map(|node| node.url()));
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -70,7 +70,7 @@ async fn nearest_node_of_the_map_is_asked_and_the_session_goes_along() {
     session.exec("INSERT").await.unwrap();
     assert_eq!(given.requests().len(), 1);
 
-    look_until(&client, &[&near, &given]).await;
+    probe_until(&client, &[&near, &given]).await;
     session.exec("SELECT").await.unwrap();
     let [moved] = near.requests().try_into().unwrap();
     assert_eq!(moved.header("x-d1-bookmark"), Some(BOOKMARK));
@@ -97,7 +97,7 @@ async fn node_that_fails_hands_over_to_the_next_nearest_within_the_request() {
         (1, &given.url()),
     ]));
     let client = nearest(&given);
-    look_until(&client, &[&near, &middle, &given]).await;
+    probe_until(&client, &[&near, &middle, &given]).await;
     let database = client.database("s");
     let answers = database.exec("INSERT").await.unwrap();
     assert_eq!(answers.attempts, 2);
@@ -131,7 +131,7 @@ async fn request_that_is_tried_again_goes_on_looking() {
 #[tokio::test]
 async fn addresses_that_lead_nowhere_or_to_others_get_no_token_and_cost_no_request_anything() {
     let given = node(1, FAR, [fine(), fine()]).await;
-    let (silent, silent_url) = mute().await;
+    let (silent, silent_url) = silent_server().await;
     let stranger = node(5, Duration::ZERO, []).await;
     stranger.set_identity(
         "WEUR/replica/0000000000000005",
@@ -142,7 +142,7 @@ async fn addresses_that_lead_nowhere_or_to_others_get_no_token_and_cost_no_reque
     given.set_map(map(&[
         (1, &given.url()),
         (2, &silent_url),
-        (3, &nobody().await),
+        (3, &dead_url().await),
         (4, "ftp://nonsense"),
         (5, &stranger.url()),
         (6, &other.url()),
@@ -195,7 +195,7 @@ async fn write_next_door_stays_there_after_another_cell_failed() {
     let cells = format!(r#""cells":[{},{}],"nodes""#, cell(0), cell(1));
     near.set_map(map(&[(1, &near.url()), (2, &far.url())]).replace(r#""nodes""#, &cells));
     let client = nearest(&near);
-    look_until(&client, &[&near, &far]).await;
+    probe_until(&client, &[&near, &far]).await;
 
     client.database("abroad").exec("INSERT").await.unwrap();
     client.database("next-door").exec("INSERT").await.unwrap();

@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use tidemark_client::{Client, Error, FailureKind};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::mock_server::{MockServer, Reply, mute, nobody};
+use crate::mock_server::{MockServer, Reply, dead_url, silent_server};
 
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -23,7 +23,7 @@ async fn requests_discovery_and_links_stay_below_the_prefix() {
     client.database("s").exec("SELECT 1").await.unwrap();
 
     let node = Client::builder(&url).build_for_node(WAIT).unwrap();
-    let inner = format!("{}/tidemark/v1", nobody().await);
+    let inner = format!("{}/tidemark/v1", dead_url().await);
     let (link, null) = (format!("{inner}/uploads/a"), "/dev/null");
     let file = std::fs::File::open(null).unwrap();
     node.upload(&link, file, 0, |_| ()).await.unwrap();
@@ -48,7 +48,7 @@ async fn requests_discovery_and_links_stay_below_the_prefix() {
 
 /// Starts a server that gives this compressed answer to a client that asks for gzip.
 async fn compressing(body: Vec<u8>) -> String {
-    let (listener, url) = mute().await;
+    let (listener, url) = silent_server().await;
     let answer = move |headers: HeaderMap| async move {
         assert_eq!(headers["accept-encoding"], "gzip");
         ([("content-encoding", "gzip")], body)
@@ -81,7 +81,7 @@ async fn compressed_answer_is_read_whole_and_within_the_limit_or_not_at_all() {
 
 /// Sends a write of `bytes` bytes to a proxy that reads its beginning, answers, and hangs up.
 async fn cut_off(bytes: usize, answer: &'static str) -> Error {
-    let (listener, url) = mute().await;
+    let (listener, url) = silent_server().await;
     tokio::spawn(async move {
         let (mut connection, _) = listener.accept().await.unwrap();
         assert!(connection.read(&mut [0; 4096]).await.unwrap() > 0);
@@ -103,7 +103,7 @@ async fn request_that_a_proxy_refuses_or_cuts_short_has_failed() {
 #[cfg(feature = "tls")]
 #[tokio::test]
 async fn request_whose_handshake_never_ends_has_failed() {
-    let (_listener, url) = mute().await;
+    let (_listener, url) = silent_server().await;
     let builder = Client::builder(url.replace("http:", "https:"));
     let client = builder
         .deadline(Duration::from_millis(100))

@@ -63,7 +63,7 @@ pub(crate) struct Accounts(Mutex<Table>);
 struct Table {
     accounts: HashMap<String, Arc<Account>>,
     /// The number of accounts left after the last eviction of idle ones.
-    kept: usize,
+    len_after_eviction: usize,
 }
 
 impl Account {
@@ -78,8 +78,8 @@ impl Account {
         if state.open[activity as usize] >= max {
             return Err(user_limit(&format!("{max} {what}")));
         }
-        within(state.calls_until, now, "calls a second")?;
-        within(state.time_until, now, "processor time")?;
+        check_rate(state.calls_until, now, "calls a second")?;
+        check_rate(state.time_until, now, "processor time")?;
         state.calls_until =
             state.calls_until.max(now) + Duration::from_secs(1) / limits.calls_per_second;
         state.open[activity as usize] += 1;
@@ -98,7 +98,7 @@ impl Account {
     }
 
     /// Waits until [`Self::check_time`] fails.
-    pub async fn time_spent(&self) -> Failure {
+    pub async fn cpu_limit_reached(&self) -> Failure {
         loop {
             let spent = self.spent.notified();
             match self.check_time() {
@@ -122,7 +122,7 @@ impl Account {
 
     /// Fails if the user has exceeded their CPU share.
     pub fn check_time(&self) -> Result<(), Failure> {
-        within(
+        check_rate(
             self.state.lock().time_until,
             Instant::now(),
             "processor time",
@@ -136,7 +136,7 @@ impl Payer for Account {
     }
 }
 
-fn within(spent_until: Instant, now: Instant, what: &str) -> Result<(), Failure> {
+fn check_rate(spent_until: Instant, now: Instant, what: &str) -> Result<(), Failure> {
     let wait = spent_until.saturating_duration_since(now + BURST);
     match wait.is_zero() {
         true => Ok(()),
@@ -153,12 +153,12 @@ impl Drop for Permit {
 impl Accounts {
     pub(crate) fn of(&self, subject: &str, limits: UserLimits) -> Arc<Account> {
         let (now, mut table) = (Instant::now(), self.0.lock());
-        if table.accounts.len() >= ACCOUNTS_MIN.max(2 * table.kept) {
+        if table.accounts.len() >= ACCOUNTS_MIN.max(2 * table.len_after_eviction) {
             table.accounts.retain(|_, account| {
                 let state = account.state.lock();
                 Arc::strong_count(account) > 1 || state.calls_until.max(state.time_until) > now
             });
-            table.kept = table.accounts.len();
+            table.len_after_eviction = table.accounts.len();
         }
         let state = Mutex::new(State {
             calls_until: now,

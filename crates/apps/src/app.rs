@@ -144,7 +144,7 @@ impl Apps {
     }
 
     /// Keeps the keys of all apps up to date, and stores them in `folder`.
-    pub async fn keep_keys(self, folder: DiskPath, environment: Environment) -> Infallible {
+    pub async fn refresh_keys(self, folder: DiskPath, environment: Environment) -> Infallible {
         let mut changes = self.all.subscribe();
         loop {
             let apps = Vec::from_iter(changes.borrow_and_update().values().cloned());
@@ -160,7 +160,7 @@ impl Apps {
             }
             let keep = sources
                 .values()
-                .map(|(app, keys)| keys.keep(&app.name, &folder, &environment));
+                .map(|(app, keys)| keys.refresh(&app.name, &folder, &environment));
             let follow = apps.iter().map(|app| self.follow_authorities(app));
             let all = join(
                 join_all(Vec::from_iter(keep)),

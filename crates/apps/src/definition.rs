@@ -12,7 +12,7 @@ use tidemark_protocol::value::without_params;
 use tidemark_protocol::{Failure, FailureKind, Statement, Value};
 
 use crate::statements::{VIEW, parse_statements};
-use crate::values::{self, Claims, Declared};
+use crate::values::{self, Claims, TypedName};
 
 /// The name of the only result column of a condition's SELECT.
 const CONDITION: &str = "tidemark_condition";
@@ -27,9 +27,9 @@ pub struct Definition {
     pub source: String,
     /// The line number of the `-- name:` comment.
     pub line: usize,
-    pub arguments: Vec<Declared>,
+    pub arguments: Vec<TypedName>,
     /// The result columns declared with `-- returns:`. Only type generation uses them.
-    pub returns: Vec<Declared>,
+    pub returns: Vec<TypedName>,
     /// The interval at which the statement reruns as a live query.
     pub every: Option<Duration>,
     /// The SQL statements. Never empty.

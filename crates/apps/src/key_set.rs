@@ -38,7 +38,7 @@ enum Material {
 }
 
 #[derive(Deserialize)]
-struct Listed {
+struct Jwk {
     kty: String,
     kid: Option<String>,
     alg: Option<String>,
@@ -72,7 +72,7 @@ impl KeySet {
         }
         let usable = keys
             .into_iter()
-            .filter_map(|it| Key::of(Listed::deserialize(it).ok()?));
+            .filter_map(|it| Key::of(Jwk::deserialize(it).ok()?));
         Ok(Self(usable.map(Arc::new).collect()))
     }
 
@@ -109,7 +109,7 @@ impl Key {
         }
     }
 
-    fn of(listed: Listed) -> Option<Self> {
+    fn of(listed: Jwk) -> Option<Self> {
         let bytes = |part: &Option<String>| {
             BASE64_URL_SAFE_NO_PAD
                 .decode(part.as_ref()?.trim_end_matches('='))

@@ -15,7 +15,7 @@ use arc_swap::ArcSwapOption;
 use hyper::header::{ACCEPT, USER_AGENT};
 use hyper::{Request, Uri};
 use serde::{Deserialize, Serialize};
-use tidemark_host::{DiskPath, Environment, if_there, on_thread};
+use tidemark_host::{DiskPath, Environment, if_exists, on_thread};
 use tidemark_net::{HttpClient, HttpOptions, TlsConnector, Trust};
 use tidemark_protocol::{Failure, failure_texts, with_causes};
 use tokio::sync::{Notify, watch};
@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(600);
 const FAILED_INTERVAL: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(5);
 const FETCH_WAIT: Duration = Duration::from_secs(5);
-const KEPT_MS: u64 = 24 * 3600 * 1000;
+const SET_TTL_MS: u64 = 24 * 3600 * 1000;
 const SET_BYTES_MAX: usize = 1 << 20;
 
 /// The place from which a node reads an issuer's key set.
@@ -69,12 +69,12 @@ pub(crate) struct Keys {
     current: ArcSwapOption<(KeySet, u64)>,
     /// When the last fetch ended, and whether it succeeded.
     last_fetch: watch::Sender<Option<(Instant, bool)>>,
-    wanted: Notify,
+    fetch_requested: Notify,
 }
 
 /// A key set as cached on this node's disk.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct CachedKeySet {
     fetched_ms: u64,
     /// The JSON that the issuer returned.
     set: String,
@@ -87,7 +87,7 @@ impl Keys {
             source,
             current: ArcSwapOption::empty(),
             last_fetch: watch::Sender::new(None),
-            wanted: Notify::new(),
+            fetch_requested: Notify::new(),
         }
     }
 
@@ -110,7 +110,7 @@ impl Keys {
         if last.is_some_and(|(ended, _)| ended.elapsed() < PAUSE) {
             return Err(unavailable());
         }
-        self.wanted.notify_waiters();
+        self.fetch_requested.notify_waiters();
         // The key set cached on disk may be loaded before the fetch ends.
         let ended = fetches.wait_for(|now| *now != last || known().is_some());
         let has_ended = timeout(2 * FETCH_WAIT, ended).await.is_ok();
@@ -138,11 +138,11 @@ impl Keys {
     fn with_set<T>(&self, now_ms: u64, read: impl FnOnce(&KeySet) -> T) -> Option<T> {
         let current = self.current.load();
         let (set, fetched_ms) = current.as_deref()?;
-        (now_ms.abs_diff(*fetched_ms) < KEPT_MS).then(|| read(set))
+        (now_ms.abs_diff(*fetched_ms) < SET_TTL_MS).then(|| read(set))
     }
 
     /// Refreshes the keys of the app `name` forever. A key set from a URL is cached in `folder`.
-    pub(crate) async fn keep(
+    pub(crate) async fn refresh(
         &self,
         name: &str,
         folder: &DiskPath,
@@ -177,7 +177,7 @@ impl Keys {
                         info!(app = name, "the issuer's keys were fetched again");
                     }
                     self.current.store(Some(Arc::new((set, fetched_ms))));
-                    Some(Stored {
+                    Some(CachedKeySet {
                         fetched_ms,
                         set: text,
                     })
@@ -195,7 +195,7 @@ impl Keys {
                 }
             };
             // Subscribe before sleeping, so that a fetch requested just as the pause ends is not missed.
-            let wanted = self.wanted.notified();
+            let fetch_requested = self.fetch_requested.notified();
             self.last_fetch
                 .send_replace(Some((ended, stored.is_some())));
             let interval = if stored.is_some() {
@@ -210,7 +210,7 @@ impl Keys {
                 warn!(app = name, %error, "the issuer's keys cannot be stored, so a restart may need the issuer");
             }
             sleep(PAUSE.saturating_sub(ended.elapsed())).await;
-            let _ = timeout(interval.saturating_sub(PAUSE), wanted).await;
+            let _ = timeout(interval.saturating_sub(PAUSE), fetch_requested).await;
         }
     }
 
@@ -258,8 +258,8 @@ async fn get(url: &Uri, trust: &Trust) -> Result<Vec<u8>, String> {
 }
 
 /// Reads a cached key set. Errors are ignored, since the set can be fetched from the issuer.
-fn read(file: &DiskPath) -> Option<Stored> {
-    serde_json::from_slice(&if_there(file.read()).ok()??).ok()
+fn read(file: &DiskPath) -> Option<CachedKeySet> {
+    serde_json::from_slice(&if_exists(file.read()).ok()??).ok()
 }
 
 fn load(file: &DiskPath) -> Option<(KeySet, u64)> {
@@ -272,7 +272,7 @@ fn load(file: &DiskPath) -> Option<(KeySet, u64)> {
 
 /// Discards the cached key sets that are not in `names`.
 pub(crate) fn discard_others(folder: &DiskPath, names: &[String]) -> std::io::Result<()> {
-    let files = if_there(folder.list())?.unwrap_or_default();
+    let files = if_exists(folder.list())?.unwrap_or_default();
     let others = files
         .iter()
         .filter(|file| !names.iter().any(|it| it == file.name()));
@@ -287,7 +287,7 @@ fn discard(file: &DiskPath) -> std::io::Result<()> {
     }
 }
 
-fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
+fn store(file: &DiskPath, stored: &CachedKeySet) -> std::io::Result<()> {
     let written = write(file, stored);
     if written.is_err() && read(file).is_some_and(|old| old.set != stored.set) {
         discard(file)?;
@@ -295,7 +295,7 @@ fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
     written
 }
 
-fn write(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
+fn write(file: &DiskPath, stored: &CachedKeySet) -> std::io::Result<()> {
     let folder = file.parent().expect("it is in a folder");
     // Fail early on a full disk: on a voter, the write would block and use up reserved space.
     if folder
@@ -320,8 +320,8 @@ mod tests {
 
     use super::*;
 
-    fn set(text: &str) -> Stored {
-        Stored {
+    fn set(text: &str) -> CachedKeySet {
+        CachedKeySet {
             fetched_ms: 1,
             set: text.to_owned(),
         }

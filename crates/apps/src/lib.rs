@@ -32,7 +32,7 @@ pub use key_set::KeySet;
 pub use settings::UserLimits;
 pub use statements::{StatementsError, VIEW, is_name, parse_statements, view_sql};
 pub use token::User;
-pub use values::{ARGUMENTS_BYTES_MAX, Claims, Declared, ValueType};
+pub use values::{ARGUMENTS_BYTES_MAX, Claims, TypedName, ValueType};
 
 /// Returns the SHA-256 of a text in hexadecimal, cut to 128 bits.
 fn short_hash(text: &str) -> String {

@@ -19,7 +19,7 @@ use crate::statements::check_name;
 /// The wildcard for one hexadecimal digit in a pattern of database names.
 const ANY_DIGIT: &str = "?";
 
-type Required = BTreeMap<String, Json>;
+type RequiredClaims = BTreeMap<String, Json>;
 type MappedClaims = BTreeMap<String, String>;
 
 #[derive(Clone, PartialEq, Debug, Deserialize)]
@@ -33,7 +33,7 @@ pub(crate) struct Settings {
     pub(crate) token_type: Option<TokenType>,
     /// The required claims, each with its allowed value or list of values.
     #[serde(default)]
-    pub(crate) require: Required,
+    pub(crate) require: RequiredClaims,
     /// Maps each claim that statements may use, besides `sub`, to its name or JSON pointer in the token.
     #[serde(default)]
     pub(crate) claims: MappedClaims,
@@ -136,7 +136,14 @@ impl Settings {
     }
 
     /// Returns the settings that determine who the app's users are.
-    fn users(&self) -> (Option<&str>, Option<TokenType>, &Required, &MappedClaims) {
+    fn users(
+        &self,
+    ) -> (
+        Option<&str>,
+        Option<TokenType>,
+        &RequiredClaims,
+        &MappedClaims,
+    ) {
         let issuer = self.issuer.as_deref();
         (issuer, self.token_type, &self.require, &self.claims)
     }
@@ -242,17 +249,17 @@ impl Settings {
     }
 
     fn may_share_database(&self, other: &Self) -> bool {
-        self.may_reach(&other.shape())
+        self.may_reach(&other.name_pattern())
     }
 
-    fn shape(&self) -> String {
+    fn name_pattern(&self) -> String {
         let shape = self.database_with(|_| Some(ANY_DIGIT.repeat(32)));
         shape.unwrap_or_default()
     }
 
     /// Whether this app's database names can match `other`, which is a database name or a pattern of names.
     fn may_reach(&self, other: &str) -> bool {
-        let one = self.shape();
+        let one = self.name_pattern();
         let fits = |shape: u8, byte: u8| {
             shape == byte || (ANY_DIGIT.as_bytes() == [shape] && byte.is_ascii_hexdigit())
         };

@@ -17,7 +17,7 @@ use tidemark_protocol::dump::quote_text;
 use tidemark_protocol::sql::{TokenKind, first_token, only_reads};
 
 use crate::definition::{Definition, Source, Step};
-use crate::values::{Declared, ValueType};
+use crate::values::{TypedName, ValueType};
 
 /// The view that stores the statements, as `name` and `source`. Unlike a table, changing it needs the right `schema`.
 pub const VIEW: &str = "tidemark_statements";
@@ -40,7 +40,7 @@ struct Parser<'t> {
     /// Whether the file has the line `-- shared: all`.
     shares_all: bool,
     done: Vec<Definition>,
-    open: Option<Open>,
+    open: Option<OpenDefinition>,
     /// The tokens of the statement that is being read, with its spaces.
     tokens: Vec<(TokenKind, &'t str)>,
     /// The line number of the first of `tokens`.
@@ -48,7 +48,7 @@ struct Parser<'t> {
 }
 
 /// The definition that is being read.
-struct Open {
+struct OpenDefinition {
     definition: Definition,
     /// The byte range of the definition's text so far is `start..end`.
     start: usize,
@@ -141,7 +141,7 @@ impl<'t> Parser<'t> {
         let token = token
             .ok_or_else(|| mistake(line, "a quote does not close, or the text has a zero byte"))?;
         if kind == TokenKind::Blank {
-            if let Some((key, value)) = mark(token, &text[..start], self.tokens.is_empty())
+            if let Some((key, value)) = parse_mark(token, &text[..start], self.tokens.is_empty())
                 .map_err(|it| mistake(line, it))?
             {
                 if key == "name" {
@@ -223,7 +223,7 @@ impl<'t> Parser<'t> {
                     Some(every.map_err(|_| format!("'{value}' is not a time such as 5s"))?);
             }
             _ => {
-                let columns = Declared::parse_list(value)?;
+                let columns = TypedName::parse_list(value)?;
                 if let Some(column) = columns
                     .iter()
                     .find(|it| matches!(it.kind, ValueType::Boolean | ValueType::Json))
@@ -254,11 +254,11 @@ impl<'t> Parser<'t> {
                 first.line
             ));
         }
-        self.open = Some(Open {
+        self.open = Some(OpenDefinition {
             definition: Definition {
                 name: name.to_owned(),
                 line: self.line,
-                arguments: Declared::parse_list(arguments)?,
+                arguments: TypedName::parse_list(arguments)?,
                 ..Definition::default()
             },
             start,
@@ -275,8 +275,8 @@ impl<'t> Parser<'t> {
             return Ok(());
         };
         let line = self.first_line;
-        let (sql, sources) =
-            numbered(&tokens, &open.definition.arguments).map_err(|it| mistake(line, it))?;
+        let (sql, sources) = number_parameters(&tokens, &open.definition.arguments)
+            .map_err(|it| mistake(line, it))?;
         let (only_reads, require) = (only_reads(&sql), open.require.take());
         open.definition.steps.push(Step {
             sql,
@@ -290,7 +290,7 @@ impl<'t> Parser<'t> {
 
     fn end_definition(&mut self, text: &str) -> Result<(), StatementsError> {
         self.end_statement()?;
-        let Some(Open {
+        let Some(OpenDefinition {
             mut definition,
             start,
             end,
@@ -335,7 +335,7 @@ impl<'t> Parser<'t> {
 }
 
 /// Parses a mark, which is a comment such as `-- name: x`, into key and value. `before` is the text before the comment.
-fn mark<'t>(
+fn parse_mark<'t>(
     blank: &'t str,
     before: &str,
     is_between_statements: bool,
@@ -406,9 +406,9 @@ fn resembled_mark(comment: &str) -> Option<&'static str> {
 }
 
 /// Returns a statement's SQL with numbered parameters, and where the value of each comes from.
-fn numbered(
+fn number_parameters(
     tokens: &[(TokenKind, &str)],
-    arguments: &[Declared],
+    arguments: &[TypedName],
 ) -> Result<(String, Vec<Source>), String> {
     let words = Vec::from_iter(
         tokens

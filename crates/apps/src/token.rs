@@ -78,14 +78,14 @@ impl App {
         match is_test_user {
             true if payload["aud"] != self.name => return Err(refused("is for another app")),
             true => {}
-            false => self.check_meant(kind, &payload)?,
+            false => self.check_is_for_app(kind, &payload)?,
         }
         let user = self.user_of(&payload, Some(key).filter(|_| !is_test_user), now_ms)?;
         user.check(now_ms).map(|()| user)
     }
 
     /// Fails unless the issuer has made the token for this app.
-    fn check_meant(&self, kind: TokenType, payload: &Json) -> Result<(), Failure> {
+    fn check_is_for_app(&self, kind: TokenType, payload: &Json) -> Result<(), Failure> {
         if self.settings.token_type.is_some_and(|it| it != kind) {
             return Err(refused("is not of the type that the app requires (typ)"));
         }

@@ -29,7 +29,7 @@ pub enum ValueType {
 
 /// An argument or a column, as a definition declares it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Declared {
+pub struct TypedName {
     pub name: String,
     pub kind: ValueType,
     /// Whether the value may be NULL. An optional argument may also be omitted.
@@ -45,7 +45,7 @@ const TYPES: [(&str, ValueType); 6] = [
     ("json", ValueType::Json),
 ];
 
-impl Declared {
+impl TypedName {
     /// Reads a list such as `id text, due integer?`.
     pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         let mut all = Vec::<Self>::new();
@@ -92,7 +92,7 @@ impl Declared {
     }
 }
 
-impl fmt::Display for Declared {
+impl fmt::Display for TypedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = TYPES
             .iter()
@@ -108,7 +108,7 @@ impl fmt::Display for Declared {
 }
 
 /// Reads a call's arguments, and returns their values in the order of `declared`. An empty text has no arguments.
-pub(crate) fn arguments(declared: &[Declared], json: &[u8]) -> Result<Vec<Value>, Failure> {
+pub(crate) fn arguments(declared: &[TypedName], json: &[u8]) -> Result<Vec<Value>, Failure> {
     if json.len() > ARGUMENTS_BYTES_MAX {
         return Err(too_large());
     }

@@ -28,7 +28,7 @@ impl History {
             checksum: StateChecksum::default(),
         };
         self.ranges()
-            .find_map(|range| in_place_of(&self.segments[range], at).transpose())
+            .find_map(|range| state_at(&self.segments[range], at).transpose())
             .transpose()
     }
 
@@ -63,8 +63,8 @@ impl History {
     ) -> Result<Option<bool>, ArchiveError> {
         for range in self.ranges() {
             let run = &self.segments[range];
-            if in_place_of(run, end)? == Some(end) {
-                return Ok(in_place_of(run, state)?.map(|found| found == state));
+            if state_at(run, end)? == Some(end) {
+                return Ok(state_at(run, state)?.map(|found| found == state));
             }
         }
         Ok(None)
@@ -72,7 +72,7 @@ impl History {
 }
 
 /// Returns the state that these segments have at the epoch and sequence number of `at`.
-fn in_place_of(run: &[Segment], at: Position) -> Result<Option<Position>, ArchiveError> {
+fn state_at(run: &[Segment], at: Position) -> Result<Option<Position>, ArchiveError> {
     for segment in run {
         let base = segment.start.base;
         if base.reached(&at) {

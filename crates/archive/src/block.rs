@@ -100,8 +100,8 @@ impl BlockError {
     /// Returns the disk's error if the disk failed, and `self` if the content is at fault.
     pub(crate) fn into_disk_error(self) -> Result<io::Error, Self> {
         if let Self::Packing(error) = self {
-            let is_of_disk = error.raw_os_error().is_some();
-            return if is_of_disk {
+            let is_os_error = error.raw_os_error().is_some();
+            return if is_os_error {
                 Ok(error)
             } else {
                 Err(Self::Packing(error))
@@ -210,7 +210,7 @@ fn pack(
     let mut index = BlockIndex::plan(pages);
     let index_bytes = index.encode().len();
     to.write_all(&vec![0; HEADER_BYTES + index_bytes])?;
-    let packed = Counted::new(BufWriter::with_capacity(BUFFER_BYTES, &mut *to));
+    let packed = CrcWriter::new(BufWriter::with_capacity(BUFFER_BYTES, &mut *to));
     let mut packer = zstd::stream::write::Encoder::new(packed, LEVEL)?;
     packer.write_all(&front)?;
     let count = u32::try_from(pages.len()).expect("bounded by PAGES_MAX");
@@ -228,7 +228,7 @@ fn pack(
         }
         content(place, &mut packer)?;
     }
-    let Counted { mut of, crc, bytes } = packer.finish()?;
+    let CrcWriter { mut of, crc, bytes } = packer.finish()?;
     of.flush()?;
     drop(of);
     let index = index.encode();
@@ -255,20 +255,20 @@ fn pack(
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Counts the bytes that pass through it, and computes their CRC.
-struct Counted<W> {
+struct CrcWriter<W> {
     of: W,
     crc: crc32fast::Hasher,
     bytes: u64,
 }
 
-impl<W> Counted<W> {
+impl<W> CrcWriter<W> {
     fn new(of: W) -> Self {
         let crc = crc32fast::Hasher::new();
         Self { of, crc, bytes: 0 }
     }
 }
 
-impl<W: Write> Write for Counted<W> {
+impl<W: Write> Write for CrcWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.of.write(bytes)?;
         self.crc.update(&bytes[..written]);
@@ -303,7 +303,7 @@ fn difference<'t>(new: &[u8; PAGE_SIZE], old: &[u8; PAGE_SIZE], to: &'t mut Vec<
 }
 
 /// Applies a diff to `image`, which gives the page's next version. `mask` has a bit for each part that is in the diff.
-fn change(image: &mut [u8; PAGE_SIZE], mask: u32, from: &mut impl Read) -> io::Result<()> {
+fn apply_diff(image: &mut [u8; PAGE_SIZE], mask: u32, from: &mut impl Read) -> io::Result<()> {
     let mut changed = [0; PAGE_SIZE];
     let changed = &mut changed[..mask.count_ones() as usize * PART];
     from.read_exact(changed)?;
@@ -370,7 +370,7 @@ impl BlockHeader {
 }
 
 /// A page: its number, which transaction of the block wrote it, and its content.
-pub type Written<'b> = (PageNo, usize, &'b [u8; PAGE_SIZE]);
+pub type PageVersion<'b> = (PageNo, usize, &'b [u8; PAGE_SIZE]);
 
 type Unpacker<R> = zstd::stream::read::Decoder<'static, BufReader<io::Take<R>>>;
 
@@ -399,7 +399,7 @@ impl<R: Read + Seek> Block<R> {
     pub fn open(header: &BlockHeader, mut packed: R) -> Result<Self, BlockError> {
         let begin = packed.stream_position()?;
         let length = u64::from(header.packed);
-        let mut read = Counted::new(io::sink());
+        let mut read = CrcWriter::new(io::sink());
         let mut all = BufReader::with_capacity(BUFFER_BYTES, (&mut packed).take(length));
         io::copy(&mut all, &mut read)?;
         let (got, expected) = (read.crc.finalize(), header.packed_crc);
@@ -407,11 +407,11 @@ impl<R: Read + Seek> Block<R> {
             return Err(BlockError::Crc { got, expected });
         }
         packed.seek(SeekFrom::Start(begin))?;
-        Self::skim(header, packed)
+        Self::open_unchecked(header, packed)
     }
 
     /// Like [`Block::open`], but skips the CRC, which reads all bytes. The caller must verify the pages in another way.
-    pub(crate) fn skim(header: &BlockHeader, packed: R) -> Result<Self, BlockError> {
+    pub(crate) fn open_unchecked(header: &BlockHeader, packed: R) -> Result<Self, BlockError> {
         let mut from = unpacker(packed, header.packed)?;
         let count = (header.count as usize).min(TRANSACTIONS_MAX);
         // Do not allocate in advance, because the count may be wrong.
@@ -488,7 +488,7 @@ impl<R: Read + Seek> Block<R> {
     }
 
     /// Reads the next page. Pages are sorted by number, and the versions of a page from oldest to newest.
-    pub fn next_page(&mut self) -> Result<Option<Written<'_>>, BlockError> {
+    pub fn next_page(&mut self) -> Result<Option<PageVersion<'_>>, BlockError> {
         let Some((page, index)) = self.pages.next() else {
             return Ok(None);
         };
@@ -497,7 +497,7 @@ impl<R: Read + Seek> Block<R> {
             if !self.has_all_parts {
                 self.from.read_exact(&mut mask)?;
             }
-            change(&mut self.image, u32::from_le_bytes(mask), &mut self.from)?;
+            apply_diff(&mut self.image, u32::from_le_bytes(mask), &mut self.from)?;
         } else {
             self.from.read_exact(&mut *self.image)?;
         }
@@ -534,7 +534,7 @@ pub(crate) fn rebuild(
     }
     drop(from);
     file.seek(SeekFrom::Start(body.start)).ok()?;
-    let mut read = Counted::new(io::sink());
+    let mut read = CrcWriter::new(io::sink());
     io::copy(&mut (&mut file).take(length), &mut read).ok()?;
     let header = BlockHeader {
         packed: length.try_into().ok()?,
@@ -547,7 +547,7 @@ pub(crate) fn rebuild(
         has_all_parts: false,
     };
     file.seek(SeekFrom::Start(body.start)).ok()?;
-    let mut block = Block::skim(&header, file).ok()?;
+    let mut block = Block::open_unchecked(&header, file).ok()?;
     while block.next_page().ok()?.is_some() {}
     Some(header)
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::{Epoch, Position, Seq};
 
 use crate::error::{ArchiveError, at};
@@ -37,7 +37,7 @@ pub(crate) fn age(path: &Path, kind: &str) -> Option<(Epoch, Seq)> {
 
 /// Lists the files of this kind in a directory, oldest first. A missing directory has none.
 pub(crate) fn list(directory: &DiskPath, kind: &str) -> Result<Vec<DiskPath>, ArchiveError> {
-    let entries = if_there(directory.list()).map_err(at("list", directory))?;
+    let entries = if_exists(directory.list()).map_err(at("list", directory))?;
     let entries = entries.unwrap_or_default();
     let mut found = Vec::new();
     for path in entries {

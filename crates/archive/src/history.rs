@@ -42,7 +42,7 @@ pub struct Stretch {
 
 /// The result of looking up a database's state at a given time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Found {
+pub enum TimeLookup {
     /// The database was at this position.
     At(Position),
     /// The time is not before this state, the last in the history. It is the right state unless later commits are missing.
@@ -161,24 +161,24 @@ impl History {
     }
 
     /// Returns the state that was current at `clock_ms`.
-    pub fn at_time(&self, clock_ms: u64) -> Result<Found, ArchiveError> {
+    pub fn at_time(&self, clock_ms: u64) -> Result<TimeLookup, ArchiveError> {
         let runs: Vec<_> = self.runs().collect();
         let index = runs.partition_point(|run| run[0].start.clock_ms <= clock_ms);
         let Some(run) = index.checked_sub(1).map(|index| runs[index]) else {
-            return Ok(Found::Before);
+            return Ok(TimeLookup::Before);
         };
         let stretch = self.stretch(run);
         if stretch.last_ms <= clock_ms {
             return Ok(match runs.get(index) {
                 Some(next) if ends_epoch(&stretch.last, &next[0].start.base) => {
-                    Found::At(stretch.last)
+                    TimeLookup::At(stretch.last)
                 }
-                Some(next) if stretch.last_ms < clock_ms => Found::Gap {
+                Some(next) if stretch.last_ms < clock_ms => TimeLookup::Gap {
                     before: stretch.last,
                     after: next[0].start.base,
                 },
-                Some(_) => Found::At(stretch.last),
-                None => Found::Last(stretch.last),
+                Some(_) => TimeLookup::At(stretch.last),
+                None => TimeLookup::Last(stretch.last),
             });
         }
         // The state is in the first block that ends after `clock_ms`, or is that block's base.
@@ -192,7 +192,7 @@ impl History {
         let points = read.points();
         let before = points.partition_point(|point| point.clock_ms <= clock_ms);
         let last = before.checked_sub(1).map(|last| points[last].position);
-        Ok(Found::At(last.unwrap_or(block.header.base)))
+        Ok(TimeLookup::At(last.unwrap_or(block.header.base)))
     }
 
     /// Returns the state after each recorded transaction, oldest first, even if no image leads to it.

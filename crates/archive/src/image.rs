@@ -30,7 +30,7 @@ const FRAME_PAGES: u32 = 64;
 const FRAME_BYTES_MAX: usize = 2 * FRAME_PAGES as usize * PAGE_SIZE;
 const LEVEL: i32 = 3;
 /// The file is synced after this many bytes, so other syncs on the same disk never wait for more.
-const SYNCED_BYTES: usize = 2 << 20;
+const SYNC_EVERY_BYTES: usize = 2 << 20;
 
 /// The header of an image.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,20 +75,20 @@ pub fn write<E: From<ArchiveError>>(
         .create_dir_all()
         .map_err(at("create", directory))?;
     let path = files::path(directory, &header.position, IMAGE);
-    let beside = path.with_extension(NEW);
-    let written = write_beside(&beside, header, pages, page).and_then(|()| {
-        Ok(beside
+    let temp = path.with_extension(NEW);
+    let written = write_temp(&temp, header, pages, page).and_then(|()| {
+        Ok(temp
             .rename_durably(&path)
             .map_err(at("put in place", &path))?)
     });
     if written.is_err() {
         // If this fails too, the next image of this state overwrites the file.
-        let _ = beside.remove_file();
+        let _ = temp.remove_file();
     }
     written.map(|()| path)
 }
 
-fn write_beside<E: From<ArchiveError>>(
+fn write_temp<E: From<ArchiveError>>(
     path: &DiskPath,
     header: &ImageHeader,
     pages: PageFormat,
@@ -120,7 +120,7 @@ fn write_beside<E: From<ArchiveError>>(
                 offsets.push(offset);
             }
             unsynced += packed.len();
-            if unsynced >= SYNCED_BYTES {
+            if unsynced >= SYNC_EVERY_BYTES {
                 unsynced = 0;
                 let file = file.get_ref();
                 file.sync_data().map_err(at("sync", path))?;

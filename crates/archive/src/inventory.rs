@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::io::ErrorKind;
 
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::Position;
 
 use crate::error::{ArchiveError, at, damaged};
@@ -183,7 +183,7 @@ fn name(path: &DiskPath) -> String {
 
 /// Returns the length of a file, or zero if it is missing.
 fn length(path: &DiskPath) -> Result<u64, ArchiveError> {
-    let size = if_there(path.size()).map_err(at("measure", path))?;
+    let size = if_exists(path.size()).map_err(at("measure", path))?;
     Ok(size.unwrap_or(0))
 }
 

@@ -19,6 +19,7 @@
 mod ancestry;
 pub mod block;
 mod block_reader;
+mod clock_errors;
 mod ends;
 mod error;
 mod files;
@@ -38,7 +39,6 @@ mod salvage;
 mod schema;
 pub mod segment;
 mod timeline;
-mod wrong_times;
 
 pub use block::Point;
 pub use block_reader::BlockReader;
@@ -47,16 +47,16 @@ pub use error::ArchiveError;
 pub use link::{Link, read_state};
 pub use merge::Merge;
 
+pub use clock_errors::RecordedTimes;
 pub use gaps::{MissingRange, MissingTail};
-pub use history::{Found, History, Stretch};
+pub use history::{History, Stretch, TimeLookup};
 pub use inventory::FileInfo;
 pub use page_lookup::PageMap;
 pub use rebuilt_state::State;
 pub use restore_test::{RestoreTest, Target};
-pub use salvage::{Salvage, Salvaged, TornEnd};
+pub use salvage::{Salvage, SalvagedBlock, TornEnd};
 pub use segment::{Appender, Start};
 pub use timeline::Commit;
-pub use wrong_times::RecordedTimes;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 

@@ -144,7 +144,7 @@ fn written_after(
     {
         return Ok(index.pages().collect());
     }
-    let block = Block::skim(&located.header, file.at(located.body()))?;
+    let block = Block::open_unchecked(&located.header, file.at(located.body()))?;
     let points = block.points();
     let first = points.partition_point(|point| at.reached(&point.position));
     let later = block.pages().filter(|(_, by)| *by >= first);

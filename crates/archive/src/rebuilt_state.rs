@@ -27,11 +27,11 @@ impl State {
         path: &DiskPath,
         pages: PageFormat,
     ) -> Result<Self, ArchiveError> {
-        Self::build_watched(history, position, path, pages, &|| {})
+        Self::build_with_progress(history, position, path, pages, &|| {})
     }
 
     /// Like [`State::build`], and calls `progress` for each page that it writes.
-    pub fn build_watched(
+    pub fn build_with_progress(
         history: &History,
         position: Position,
         path: &DiskPath,

@@ -33,10 +33,10 @@ impl Target {
     }
 
     /// Whether rebuilding this state reads a file of `history` that matches the predicate.
-    pub(crate) fn reads(&self, history: &History, is_meant: impl Fn(&DiskPath) -> bool) -> bool {
+    pub(crate) fn reads(&self, history: &History, predicate: impl Fn(&DiskPath) -> bool) -> bool {
         let blocks = self.plan.blocks.iter();
         let segments = blocks.map(|(segment, _)| &history.segments[*segment].path);
-        segments.chain(&self.plan.image).any(is_meant)
+        segments.chain(&self.plan.image).any(predicate)
     }
 }
 

@@ -37,7 +37,7 @@ pub struct Salvage {
     /// The images and the link whose headers are valid. [`read_state`](crate::read_state) reads their pages.
     pub images: Vec<(DiskPath, Position)>,
     /// The blocks, sorted by the position at which they end. Their bodies have not been read.
-    pub blocks: Vec<Salvaged>,
+    pub blocks: Vec<SalvagedBlock>,
     /// Where and when segments begin.
     pub starts: Vec<segment::Start>,
     /// The newest position that a header or a file name mentions.
@@ -71,7 +71,7 @@ impl TornEnd {
 
 /// A block that was found in a segment.
 #[derive(Clone, Debug)]
-pub struct Salvaged {
+pub struct SalvagedBlock {
     /// The block's header, as read or as rebuilt.
     pub header: BlockHeader,
     path: Arc<DiskPath>,
@@ -148,7 +148,7 @@ impl Salvage {
     }
 
     /// The blocks that begin at or before `position` and end after it.
-    pub fn blocks_from(&self, position: Position) -> impl Iterator<Item = &Salvaged> {
+    pub fn blocks_from(&self, position: Position) -> impl Iterator<Item = &SalvagedBlock> {
         // Blocks overlap only where a segment repeats the torn end of the one before it.
         const OVERLAPPING_MAX: usize = 64;
         let blocks = &self.blocks;
@@ -222,7 +222,7 @@ impl Salvage {
                     header
                 }
             };
-            blocks.push(Salvaged {
+            blocks.push(SalvagedBlock {
                 header,
                 path: Arc::clone(path),
                 offset,
@@ -247,7 +247,7 @@ impl Salvage {
     }
 }
 
-impl Salvaged {
+impl SalvagedBlock {
     /// Checks the CRC of the body, and begins to read it.
     pub fn open(&self) -> Result<Block<DiskFile>, ArchiveError> {
         let path = &*self.path;

@@ -55,9 +55,9 @@ CREATE TABLE IF NOT EXISTS answers(
 CREATE INDEX IF NOT EXISTS answers_by_name ON answers(name, at_ms);
 CREATE INDEX IF NOT EXISTS answers_by_time ON answers(at_ms);";
 /// Deletes expired rows except the newest, in case the clock has jumped. Only a few keep a long list of writes.
-const FORGET: &str = "DELETE FROM answers WHERE rowid IN \
+const EXPIRE: &str = "DELETE FROM answers WHERE rowid IN \
     (SELECT rowid FROM answers WHERE at_ms < ? ORDER BY at_ms DESC LIMIT 1000 OFFSET 1000)";
-const FORGET_WRITES: &str = "UPDATE answers SET writes = NULL WHERE rowid IN \
+const EXPIRE_WRITES: &str = "UPDATE answers SET writes = NULL WHERE rowid IN \
     (SELECT rowid FROM answers WHERE at_ms < ? AND length(writes) > 4096 ORDER BY at_ms DESC LIMIT 100 OFFSET 10)";
 
 /// A row of the table.
@@ -96,7 +96,7 @@ pub struct EarlierWrites {
 
 /// How to treat the rows beyond the byte limit of a read.
 #[derive(Clone, Copy)]
-enum Rest {
+enum Overflow {
     LeftOut,
     WithoutWrites,
 }
@@ -185,7 +185,7 @@ impl AnswerRow {
 
 fn prepare(expiry_ms: u64) -> Vec<Statement> {
     let forget = |sql| statement(sql, [integer(expiry_ms.saturating_sub(KEPT_MS))]);
-    vec![statement(SCHEMA, []), forget(FORGET), forget(FORGET_WRITES)]
+    vec![statement(SCHEMA, []), forget(EXPIRE), forget(EXPIRE_WRITES)]
 }
 
 /// Returns the statements that add the rows of another cell, unless they are here already.
@@ -237,7 +237,7 @@ pub async fn of_name(
         database,
         &condition,
         "at_ms DESC",
-        (bytes_max, Rest::WithoutWrites),
+        (bytes_max, Overflow::WithoutWrites),
         [text(name)],
     )
     .await?;
@@ -255,7 +255,7 @@ pub async fn of_request(
         database,
         "request = ?",
         "rowid",
-        (MESSAGE_BYTES_MAX, Rest::LeftOut),
+        (MESSAGE_BYTES_MAX, Overflow::LeftOut),
         [text(request)],
     )
     .await?;
@@ -275,7 +275,7 @@ pub async fn last_deletion_ms(tables: &dyn Tables, name: &str) -> Result<Option<
         LocalId::CATALOGUE,
         last,
         "rowid",
-        (MESSAGE_BYTES_MAX, Rest::LeftOut),
+        (MESSAGE_BYTES_MAX, Overflow::LeftOut),
         params,
     )
     .await?;
@@ -290,7 +290,7 @@ pub async fn earlier_writes(tables: &dyn Tables, name: &str) -> Result<EarlierWr
         LocalId::CATALOGUE,
         condition,
         "at_ms DESC",
-        (NAME_BYTES_MAX, Rest::WithoutWrites),
+        (NAME_BYTES_MAX, Overflow::WithoutWrites),
         [text(name)],
     )
     .await?;
@@ -315,7 +315,7 @@ pub async fn of_databases(
         LocalId::CATALOGUE,
         condition,
         "rowid",
-        (MESSAGE_BYTES_MAX, Rest::LeftOut),
+        (MESSAGE_BYTES_MAX, Overflow::LeftOut),
         params,
     )
     .await
@@ -328,7 +328,7 @@ async fn select<const N: usize>(
     database: LocalId,
     condition: &str,
     order: &str,
-    (bytes_max, rest): (usize, Rest),
+    (bytes_max, rest): (usize, Overflow),
     params: [Value; N],
 ) -> Result<Vec<(i64, AnswerRow)>, Failure> {
     let exists = statement("SELECT 1 FROM sqlite_schema WHERE name = 'answers'", []);
@@ -336,8 +336,8 @@ async fn select<const N: usize>(
         return Ok(Vec::new());
     }
     let is_wanted = match rest {
-        Rest::LeftOut => "fits",
-        Rest::WithoutWrites => "true",
+        Overflow::LeftOut => "fits",
+        Overflow::WithoutWrites => "true",
     };
     let sql = format!(
         "SELECT number, json_object('request', request, 'uuid', uuid, 'name', name, 'at_ms', at_ms, 'outcome', outcome), \

@@ -21,7 +21,7 @@ END;";
 
 /// Skips a number of `changes`, so that every node reads the catalogue whole. Run in the transaction that writes an
 /// [`EpochEnd`](tidemark_protocol::catalogue::EpochEnd): there is one for each database, so a read of the changes leaves them out.
-pub const READ_WHOLE_AGAIN: &str = "UPDATE settings SET value = value + 1 WHERE key = 'changes'";
+pub const FORCE_FULL_RELOAD: &str = "UPDATE settings SET value = value + 1 WHERE key = 'changes'";
 
 /// Selects the local ids of the databases whose changes are still on record.
 pub const CHANGED_DATABASES: &str = "SELECT uuid FROM changes";

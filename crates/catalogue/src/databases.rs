@@ -1,6 +1,6 @@
 //! The catalogue's table `databases`. Its row is a [`CatalogueEntry`].
 
-use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::{CatalogueEntry, DatabaseId, LocalId, Statement, Value};
 
 use crate::in_memory::CatalogueError;
@@ -103,7 +103,7 @@ pub fn insert_registry(created_at: &str) -> Statement {
     let sql = "INSERT INTO databases(uuid, name, created_at, replicated) VALUES (?, ?, ?, 0) ON CONFLICT DO NOTHING";
     let registry = [
         text(LocalId::REGISTRY),
-        text(Hidden::Registry.name(LocalId::REGISTRY, "registry")),
+        text(HiddenReason::Registry.name(LocalId::REGISTRY, "registry")),
         text(created_at),
     ];
     statement(sql, registry)

@@ -13,7 +13,7 @@ use tidemark_protocol::{Epoch, Failure, FailureKind, LocalId, Position, Seq};
 
 /// Whether a state of a database survived the restores of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum RestoreOutcome {
     /// It is the state that a restore brought back, or has a lower sequence number. In the second case it may still be of another
     /// line: see [`Catalogue::ancestry_query`](crate::Catalogue::ancestry_query).
     Kept,
@@ -59,9 +59,9 @@ pub fn lost_bookmark(wanted: Position, end: Position) -> Failure {
 
 /// The end position of each old epoch, by database and by the epoch that followed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ends(HashMap<LocalId, BTreeMap<Epoch, Position>, FixedState>);
+pub(crate) struct EpochEnds(HashMap<LocalId, BTreeMap<Epoch, Position>, FixedState>);
 
-impl Ends {
+impl EpochEnds {
     pub(crate) fn of(all: impl Iterator<Item = EpochEnd>) -> Self {
         let mut ends = Self::default();
         for end in all {
@@ -81,11 +81,11 @@ impl Ends {
         ends.map(end).collect()
     }
 
-    pub(crate) fn fate(&self, database: LocalId, state: Position) -> Fate {
+    pub(crate) fn fate(&self, database: LocalId, state: Position) -> RestoreOutcome {
         match self.end_for(database, state) {
-            Some(end) if state == end || state.age(&end).is_lt() => Fate::Kept,
-            Some(end) => Fate::Lost { end },
-            None => Fate::Unrecorded,
+            Some(end) if state == end || state.age(&end).is_lt() => RestoreOutcome::Kept,
+            Some(end) => RestoreOutcome::Lost { end },
+            None => RestoreOutcome::Unrecorded,
         }
     }
 
@@ -127,8 +127,8 @@ mod tests {
     }
 
     /// The restores as `(end, next epoch)`, read back from their settings.
-    fn ends(restores: &[(Position, u32)]) -> Ends {
-        Ends::of(restores.iter().map(|(position, next)| {
+    fn ends(restores: &[(Position, u32)]) -> EpochEnds {
+        EpochEnds::of(restores.iter().map(|(position, next)| {
             let end = EpochEnd {
                 database: DB,
                 position: *position,
@@ -147,32 +147,38 @@ mod tests {
             ..at(1, 5)
         };
         for (state, fate) in [
-            (at(1, 4), Fate::Kept),
-            (at(1, 5), Fate::Kept),
-            (beside, Fate::Lost { end: at(1, 5) }),
-            (at(1, 6), Fate::Lost { end: at(1, 5) }),
-            (at(10, 8), Fate::Kept),
-            (at(10, 9), Fate::Lost { end: at(10, 8) }),
-            (at(20, 99), Fate::Unrecorded),
+            (at(1, 4), RestoreOutcome::Kept),
+            (at(1, 5), RestoreOutcome::Kept),
+            (beside, RestoreOutcome::Lost { end: at(1, 5) }),
+            (at(1, 6), RestoreOutcome::Lost { end: at(1, 5) }),
+            (at(10, 8), RestoreOutcome::Kept),
+            (at(10, 9), RestoreOutcome::Lost { end: at(10, 8) }),
+            (at(20, 99), RestoreOutcome::Unrecorded),
         ] {
             assert_eq!(ends.fate(DB, state), fate, "{state}");
         }
-        assert_eq!(ends.fate(LocalId::CATALOGUE, at(1, 6)), Fate::Unrecorded);
+        assert_eq!(
+            ends.fate(LocalId::CATALOGUE, at(1, 6)),
+            RestoreOutcome::Unrecorded
+        );
     }
 
     /// The second restore brought back what the first had lost, and lost what was written in between.
     #[test]
     fn restore_of_an_older_epoch_passes_over_the_one_in_between() {
         let ends = ends(&[(at(1, 5), 10), (at(1, 9), 20)]);
-        assert_eq!(ends.fate(DB, at(1, 7)), Fate::Kept);
-        assert_eq!(ends.fate(DB, at(10, 6)), Fate::Lost { end: at(1, 9) });
+        assert_eq!(ends.fate(DB, at(1, 7)), RestoreOutcome::Kept);
+        assert_eq!(
+            ends.fate(DB, at(10, 6)),
+            RestoreOutcome::Lost { end: at(1, 9) }
+        );
     }
 
     #[test]
     fn nothing_is_said_of_a_restore_that_left_no_record() {
         assert_eq!(
             ends(&[(at(10, 8), 20)]).fate(DB, at(1, 99)),
-            Fate::Unrecorded
+            RestoreOutcome::Unrecorded
         );
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use tidemark_protocol::catalogue::{EpochEnd, Origin};
 use tidemark_protocol::clock::ClockStep;
-use tidemark_protocol::cluster::Counted;
+use tidemark_protocol::cluster::CommitScope;
 use tidemark_protocol::embedded::Generations;
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::placement::Cells;
@@ -18,9 +18,9 @@ use tidemark_protocol::{
 };
 
 pub use self::reader::{CatalogueReader, CatalogueReading};
-use crate::epoch_ends::{AncestryQuery, Ends, Fate, lost_bookmark};
+use crate::epoch_ends::{AncestryQuery, EpochEnds, RestoreOutcome, lost_bookmark};
 use crate::members::MemberEntry;
-use crate::settings::Former;
+use crate::settings::FormerIdentity;
 
 /// The catalogue at one position, in memory.
 #[derive(Clone, Debug)]
@@ -29,15 +29,15 @@ pub struct Catalogue {
     by_name: BTreeMap<Arc<str>, Arc<CatalogueEntry>>,
     /// The local ids of the visible databases that have moved, by UUID.
     moved: BTreeMap<DatabaseId, LocalId>,
-    ends: Arc<Ends>,
+    ends: Arc<EpochEnds>,
     /// The number of databases of each jurisdiction that has any.
     jurisdictions: BTreeMap<String, usize>,
-    rest: Rest,
+    meta: CellMetadata,
 }
 
 /// The settings and members. They are small, so every reload reads them in full.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Rest {
+struct CellMetadata {
     bookmark_key: BookmarkKey,
     primary_region: Region,
     members: BTreeMap<NodeId, MemberEntry>,
@@ -51,7 +51,7 @@ struct Rest {
     /// The generations of embedded replicas, by database name.
     embedded: BTreeMap<String, Generations>,
     /// The previous identity of each undeleted database.
-    former: BTreeMap<LocalId, Former>,
+    former: BTreeMap<LocalId, FormerIdentity>,
     /// The initial state of each branch that got its name before its content.
     origins: BTreeMap<LocalId, Origin>,
 }
@@ -60,13 +60,13 @@ struct Rest {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CatalogueChanges {
     databases: Vec<(LocalId, Option<Arc<CatalogueEntry>>)>,
-    rest: Rest,
+    meta: CellMetadata,
 }
 
 impl CatalogueChanges {
     /// The cells as the newer catalogue lists them.
     pub fn cells(&self) -> Option<&Arc<Cells>> {
-        self.rest.cells.as_ref()
+        self.meta.cells.as_ref()
     }
 
     /// Returns the created, edited and deleted databases, each with its current entry. A database may appear twice.
@@ -102,14 +102,14 @@ pub enum CatalogueError {
 }
 
 impl Catalogue {
-    fn new(entries: Vec<CatalogueEntry>, ends: Ends, rest: Rest) -> Self {
+    fn new(entries: Vec<CatalogueEntry>, ends: EpochEnds, meta: CellMetadata) -> Self {
         let mut catalogue = Self {
             by_id: HashMap::default(),
             by_name: BTreeMap::new(),
             moved: BTreeMap::new(),
             ends: Arc::new(ends),
             jurisdictions: BTreeMap::new(),
-            rest,
+            meta,
         };
         for entry in entries {
             catalogue.insert(Arc::new(entry));
@@ -150,13 +150,13 @@ impl Catalogue {
             }
         }
         self.jurisdictions.retain(|_, count| *count > 0);
-        self.rest = changes.rest.clone();
+        self.meta = changes.meta.clone();
     }
 
     /// Number of the newest change that this has, for [`CatalogueReader::since`]. `None`: none are numbered yet, see
     /// [`CHANGES_SCHEMA`](crate::changes::CHANGES_SCHEMA).
     pub fn changes(&self) -> Option<u64> {
-        self.rest.changes
+        self.meta.changes
     }
 
     /// Returns the databases whose restrictions differ in the newer `reading`.
@@ -176,7 +176,7 @@ impl Catalogue {
 
     /// The number of the newest erasure that this cell has recorded, or 0.
     pub fn erasures(&self) -> u64 {
-        self.rest.erasures
+        self.meta.erasures
     }
 
     /// The entry of a database, by its local id.
@@ -219,7 +219,7 @@ impl Catalogue {
 
     /// The cells of the cluster, unless it never had more than one.
     pub fn cells(&self) -> Option<&Arc<Cells>> {
-        self.rest.cells.as_ref()
+        self.meta.cells.as_ref()
     }
 
     /// Where the old epochs of a database ended.
@@ -268,12 +268,12 @@ impl Catalogue {
 
     /// The key that signs bookmarks.
     pub fn bookmark_key(&self) -> &BookmarkKey {
-        &self.rest.bookmark_key
+        &self.meta.bookmark_key
     }
 
     /// The id of the cluster that this catalogue belongs to.
     pub fn cluster(&self) -> ClusterId {
-        self.rest.bookmark_key.cluster()
+        self.meta.bookmark_key.cluster()
     }
 
     /// The jurisdictions that listed databases have.
@@ -283,27 +283,27 @@ impl Catalogue {
 
     /// The regions that are on record for present and former members.
     pub fn regions(&self) -> &BTreeMap<Incarnation, Region> {
-        &self.rest.regions
+        &self.meta.regions
     }
 
     /// The region of the cell's first leader.
     pub fn primary_region(&self) -> &Region {
-        &self.rest.primary_region
+        &self.meta.primary_region
     }
 
     /// Returns the recorded clock jumps of the cell's leaders.
     pub fn clock_steps(&self) -> &[ClockStep] {
-        &self.rest.clock_steps
+        &self.meta.clock_steps
     }
 
     /// Whether the signed token with this id was revoked.
     pub fn is_revoked(&self, token: &str) -> bool {
-        self.rest.revoked.contains_key(token)
+        self.meta.revoked.contains_key(token)
     }
 
     /// Returns all revoked tokens, including some that have expired since.
     pub fn revoked(&self) -> impl Iterator<Item = RevokedToken> {
-        let revoked = self.rest.revoked.iter();
+        let revoked = self.meta.revoked.iter();
         revoked.map(|(id, expires)| RevokedToken {
             id: id.clone(),
             expires: *expires,
@@ -312,35 +312,35 @@ impl Catalogue {
 
     /// Returns the embedded replica generations of the database `name`, or of an earlier database with that name.
     pub fn generations(&self, name: &str) -> Option<Generations> {
-        self.rest.embedded.get(name).copied()
+        self.meta.embedded.get(name).copied()
     }
 
     /// Returns a database's previous identities, one for each undeletion, newest first.
-    pub fn former(&self, database: LocalId) -> impl Iterator<Item = &Former> {
-        let all = &self.rest.former;
+    pub fn former(&self, database: LocalId) -> impl Iterator<Item = &FormerIdentity> {
+        let all = &self.meta.former;
         std::iter::successors(all.get(&database), |former| all.get(&former.id)).take(all.len())
     }
 
     /// Returns all undeleted databases, including those deleted again, each with its previous identity.
-    pub fn undeleted(&self) -> impl Iterator<Item = (LocalId, &Former)> {
-        let all = self.rest.former.iter();
+    pub fn undeleted(&self) -> impl Iterator<Item = (LocalId, &FormerIdentity)> {
+        let all = self.meta.former.iter();
         all.map(|(database, former)| (*database, former))
     }
 
     /// Returns the initial state of a branch that got its name before its content. An empty copy of it must not be read.
     pub fn origin(&self, database: LocalId) -> Option<Origin> {
-        self.rest.origins.get(&database).copied()
+        self.meta.origins.get(&database).copied()
     }
 
     /// The listed databases that have an [`Origin`], whether or not they have their content by now.
     pub fn origins(&self) -> impl Iterator<Item = (LocalId, Origin)> {
-        let origins = self.rest.origins.iter();
+        let origins = self.meta.origins.iter();
         let listed = origins.filter(|(branch, _)| self.by_id.contains_key(branch));
         listed.map(|(branch, origin)| (*branch, *origin))
     }
 
     /// Returns whether a database's `state` survived the restores of the cluster.
-    pub fn fate(&self, database: LocalId, state: Position) -> Fate {
+    pub fn fate(&self, database: LocalId, state: Position) -> RestoreOutcome {
         self.ends.fate(database, state)
     }
 
@@ -366,27 +366,27 @@ impl Catalogue {
 
     /// Returns the entry of a current or former member of the cell.
     pub fn member(&self, node: NodeId) -> Option<&MemberEntry> {
-        self.rest.members.get(&node)
+        self.meta.members.get(&node)
     }
 }
 
 /// Adds up the sequence numbers of the counted databases. `total` is the sum over all copies of a node, and `seq` looks up one copy's.
 pub fn count_commits(
-    counted: Counted<'_>,
+    counted: CommitScope<'_>,
     catalogue: Option<&Catalogue>,
     total: u64,
     seq: impl Fn(LocalId) -> Option<u64>,
 ) -> u64 {
     match counted {
-        Counted::All => {
+        CommitScope::All => {
             let hidden = catalogue.into_iter().flat_map(Catalogue::invisible);
             total.saturating_sub(hidden.filter_map(|entry| seq(entry.id)).sum())
         }
-        Counted::Listed(listed) => {
+        CommitScope::Listed(listed) => {
             let local = |&uuid| catalogue.map_or(LocalId::first(uuid), |it| it.local(uuid));
             listed.iter().map(local).filter_map(seq).sum()
         }
-        Counted::Matching(matches) => {
+        CommitScope::Matching(matches) => {
             let entries = catalogue.into_iter().flat_map(Catalogue::finished);
             let entries = entries.filter(|entry| matches(entry.uuid, &entry.name));
             entries.filter_map(|entry| seq(entry.id)).sum()

@@ -18,17 +18,17 @@ pub mod last_positions;
 pub mod members;
 pub mod moved_requests;
 pub mod moves;
+pub mod outbox;
 pub mod registry;
 pub mod replicas;
 mod schema;
 pub mod settings;
 mod sql;
 mod tables;
-pub mod untold;
 
 pub use in_memory::{
     Catalogue, CatalogueChanges, CatalogueError, CatalogueReader, CatalogueReading, count_commits,
 };
 pub use schema::{cell_schema, first_schema};
 pub use sql::{integer, no_op, statement, text};
-pub use tables::{Tables, Written, malformed};
+pub use tables::{Tables, WriteOutcome, malformed};

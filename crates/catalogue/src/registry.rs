@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use tidemark_protocol::{Failure, LocalId, Statement, Term, Value};
 
 pub use self::generations::GenerationRange;
-pub use self::names::{Claim, NameState, Notice, Registered, Row, Sweep, names_after};
+pub use self::names::{Claim, NameState, Notice, RegistryRow, Row, Sweep, names_after};
 use crate::sql::statement;
 use crate::tables::{Tables, read_json};
 

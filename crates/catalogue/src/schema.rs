@@ -5,7 +5,7 @@ use tidemark_protocol::{CellId, Statement};
 use crate::databases::{self, PLACEMENT_SCHEMA};
 use crate::settings::{self, OWN_CELL};
 use crate::sql::statement;
-use crate::{members, moves, untold};
+use crate::{members, moves, outbox};
 
 /// Makes the catalogue's tables. Run once, on the empty database of a new cell.
 pub fn first_schema() -> String {
@@ -17,7 +17,7 @@ pub fn cell_schema(own: CellId) -> Vec<Statement> {
     vec![
         statement(PLACEMENT_SCHEMA, []),
         statement(moves::SCHEMA, []),
-        statement(&untold::schema(), []),
+        statement(&outbox::schema(), []),
         settings::set_value(OWN_CELL, own.0.into()),
     ]
 }

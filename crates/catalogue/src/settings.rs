@@ -12,7 +12,7 @@ use tidemark_protocol::{
     BookmarkKey, CellId, DatabaseId, Epoch, Failure, LocalId, Region, Statement, Value,
 };
 
-use crate::changes::READ_WHOLE_AGAIN;
+use crate::changes::FORCE_FULL_RELOAD;
 use crate::sql::{integer, json, statement, text};
 use crate::tables::{Tables, read_json};
 
@@ -29,7 +29,7 @@ pub const REVOKED: &str = "revoked/";
 /// What the key of a setting begins with that has the [`Generations`](tidemark_protocol::embedded::Generations) of a database's embedded replicas; the rest is the name of
 /// the database. It stays when the database is deleted.
 pub const EMBEDDED: &str = "embedded/";
-/// Setting prefix for the [`Former`] of an undeleted database, followed by its UUID. The setting survives another deletion, as the
+/// Setting prefix for the [`FormerIdentity`] of an undeleted database, followed by its UUID. The setting survives another deletion, as the
 /// database may be undeleted again. It is removed when the former history expires.
 pub const FORMER: &str = "former/";
 /// What the key of a setting begins with that has the [`Origin`](tidemark_protocol::catalogue::Origin) of a branch; the rest is its UUID. Only a branch has one that
@@ -62,7 +62,7 @@ pub const LOST: &str = "lost/";
 
 const SET_SETTING: &str = "INSERT OR REPLACE INTO settings(key, value) VALUES (?, ?)";
 /// Deletes the revocations of expired tokens, which are rejected anyway.
-const FORGET_EXPIRED: &str =
+const DELETE_EXPIRED: &str =
     "DELETE FROM settings WHERE substr(key, 1, ?) = ? AND value BETWEEN 1 AND ?";
 /// Upserts a revocation. Its expiry only grows, so a late retry cannot undo a newer revocation. 0 means no expiry.
 const REVOKE: &str = "INSERT INTO settings(key, value) VALUES (?, ?) ON CONFLICT(key) DO UPDATE \
@@ -72,7 +72,7 @@ const RESTRICT: &str = "UPDATE settings SET value = json_set(value, \
     '$.access', iif(?1 IS NULL OR coalesce(value ->> 'access', 'full') IS ?2, coalesce(value ->> 'access', 'full'), ?1), \
     '$.token_generation', coalesce(value ->> 'token_generation', 0) + ?3) WHERE key = ?4";
 /// Deletes expired clock steps. The key range matches the prefix, because `0` is the character after `/`.
-const FORGET_STEPS: &str = "DELETE FROM settings WHERE key >= 'clock_step/' AND key < 'clock_step0' \
+const PRUNE_STEPS: &str = "DELETE FROM settings WHERE key >= 'clock_step/' AND key < 'clock_step0' \
                             AND max(value ->> 'from_ms', value ->> 'to_ms') < ?";
 const RECORD_ENDS: &str =
     "INSERT OR REPLACE INTO settings(key, value) SELECT key, value FROM json_each(?)";
@@ -82,7 +82,7 @@ const ENDS_PER_STATEMENT: usize = 1000;
 /// The identity that an undeleted database had before its deletion.
 #[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
 #[display("{id} {created_at} {undeleted_ms}")]
-pub struct Former {
+pub struct FormerIdentity {
     /// The previous local id, under which the earlier history is stored.
     pub id: LocalId,
     /// The previous creation time, in ISO 8601.
@@ -170,7 +170,7 @@ pub fn remove_all(kind: &str) -> Statement {
 pub fn revoke(token: &RevokedToken, expiry_ms: u64) -> Vec<Statement> {
     let length = Value::Integer(i64::try_from(REVOKED.len()).expect("a few bytes"));
     let expired = integer(expiry_ms / 1000);
-    let forget = statement(FORGET_EXPIRED, [length, text(REVOKED), expired]);
+    let forget = statement(DELETE_EXPIRED, [length, text(REVOKED), expired]);
     let key = text(format!("{REVOKED}{}", token.id));
     let revoke = statement(REVOKE, [key, integer(token.expires.unwrap_or(0))]);
     vec![forget, revoke]
@@ -192,7 +192,7 @@ pub fn restrict(database: LocalId, edit: &EditDatabase) -> [Statement; 2] {
 
 /// Returns the statements that record steps of the clock, and forget those before `horizon_ms`.
 pub fn record_clock_steps(steps: &[ClockStep], horizon_ms: u64) -> Vec<Statement> {
-    let mut statements = vec![statement(FORGET_STEPS, [integer(horizon_ms)])];
+    let mut statements = vec![statement(PRUNE_STEPS, [integer(horizon_ms)])];
     statements.extend(steps.iter().map(|step| {
         let key = format!(
             "{CLOCK_STEP}{}-{}-{}",
@@ -212,7 +212,7 @@ pub fn record_epoch_ends(ends: impl Iterator<Item = EpochEnd>) -> Vec<Statement>
         statement(RECORD_ENDS, [text(object)])
     };
     let inserts = settings.chunks(ENDS_PER_STATEMENT).map(insert);
-    inserts.chain([statement(READ_WHOLE_AGAIN, [])]).collect()
+    inserts.chain([statement(FORCE_FULL_RELOAD, [])]).collect()
 }
 
 /// Reads a setting whose value is JSON.

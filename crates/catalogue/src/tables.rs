@@ -26,12 +26,12 @@ pub trait Tables: Debug + Send + Sync + 'static {
         database: LocalId,
         statements: Vec<Statement>,
         request: Option<RequestId>,
-    ) -> Result<Written, Failure>;
+    ) -> Result<WriteOutcome, Failure>;
 }
 
 /// The result of [`Tables::write`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Written {
+pub struct WriteOutcome {
     /// Whether the transaction changed anything. If not, its success does not prove that this node still leads.
     pub wrote: bool,
     /// Whether an earlier try of the request was committed, so that these statements did not run.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::waits::ROUND_WAIT;
 
 /// A process that was paused for this long may have been replaced. A rejoin waits as long for the old voters.
-pub(crate) const PAUSE_NOTICED: Duration = Duration::from_secs(1);
+pub(crate) const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// How often the process records a timestamp, to detect pauses.
 const TICK: Duration = Duration::from_millis(100);
 /// The longest wait for the check: one round of requests to the other cells, and the comparison.
@@ -45,7 +45,7 @@ impl State {
     }
 
     fn passes(&self, term: Option<Term>) -> bool {
-        self.has_asked && self.compared >= term && self.ran_at.elapsed() < PAUSE_NOTICED
+        self.has_asked && self.compared >= term && self.ran_at.elapsed() < PAUSE_THRESHOLD
     }
 }
 
@@ -127,7 +127,7 @@ impl ReplacementCheck {
             sleep(TICK).await;
             self.state.send_if_modified(|state| {
                 let now = Instant::now();
-                has_run = now - state.ran_at < PAUSE_NOTICED;
+                has_run = now - state.ran_at < PAUSE_THRESHOLD;
                 if has_run {
                     state.ran_at = now;
                 }
@@ -152,9 +152,9 @@ mod tests {
         assert!(check.has_passed(first));
         assert!(!check.has_passed(second));
 
-        assert!(timeout(10 * PAUSE_NOTICED, check.paused()).await.is_err());
+        assert!(timeout(10 * PAUSE_THRESHOLD, check.paused()).await.is_err());
         assert!(check.has_passed(first));
-        tokio::time::advance(PAUSE_NOTICED).await;
+        tokio::time::advance(PAUSE_THRESHOLD).await;
         assert!(!check.has_passed(None));
         check.paused().await;
         assert!(!check.passes(first).await);

@@ -5,7 +5,7 @@
 //! 3. If the home grants it, the leader names the row, under the client's request id. That commit alone decides.
 //!
 //! After any failure, this leader or the next removes the unfinished row. Naming and removing both reach the home through
-//! [`crate::untold`], so every claim ends as named or withdrawn, even one whose answer was lost or that arrives late.
+//! [`crate::outbox`], so every claim ends as named or withdrawn, even one whose answer was lost or that arrives late.
 //!
 //! Another claim of the name waits for that outcome. If it has the same request id, it is a retry that went to another cell or
 //! leader, and it is answered with the first database.
@@ -30,7 +30,7 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::failures::{not_serving, refused, unavailable};
-use crate::questions::Question;
+use crate::home_requests::HomeRequest;
 use crate::waits::{HOME_WAIT, PAUSE_MAX, PAUSE_MIN};
 
 /// The outcome of [`Cluster::claim`].
@@ -73,9 +73,9 @@ impl Cluster {
         Box::pin(async move {
             let deadline = Deadline::after(HOME_WAIT);
             let asked = async {
-                self.wait_told(deadline).await?;
+                self.flush_outbox(deadline).await?;
                 let name = name.to_owned();
-                self.ask_home(term, Question::Rival { name, request }, deadline)
+                self.call_home(term, HomeRequest::Rival { name, request }, deadline)
                     .await
             };
             let rival: Option<Row> = asked.await.map_err(|it| not_granted(name, &it))?;
@@ -104,10 +104,10 @@ impl Cluster {
             let (name, deadline) = (&claim.entry.name, Deadline::after(HOME_WAIT));
             let failed = |failure| not_granted(name, &failure);
             let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-            let mut has_told = false;
+            let mut has_flushed = false;
             loop {
                 fail_point!("cells::before_claim");
-                let asked = self.ask_home(term, Question::Claim(claim.clone()), deadline);
+                let asked = self.call_home(term, HomeRequest::Claim(claim.clone()), deadline);
                 let verdict: Verdict = asked.await.map_err(failed)?;
                 match verdict.holder {
                     Some(ref holder) if holder.entry.uuid == claim.entry.uuid => {
@@ -120,9 +120,9 @@ impl Cluster {
                         return inherited.map(Claimed::Granted).map_err(failed);
                     }
                     // The name's holder is in this cell, so the home cell may be out of date. Wait for the outbox, and retry.
-                    Some(ref holder) if holder.cell == self.own() && !has_told => {
-                        self.wait_told(deadline).await.map_err(failed)?;
-                        has_told = true;
+                    Some(ref holder) if holder.cell == self.own() && !has_flushed => {
+                        self.flush_outbox(deadline).await.map_err(failed)?;
+                        has_flushed = true;
                         continue;
                     }
                     Some(ref holder) if holder.state != NameState::Claimed => {
@@ -194,8 +194,8 @@ impl Cluster {
         let Some(request) = request else {
             return self.require_deleted(rival).await.map(|()| None);
         };
-        let question = Question::FirstAnswer(request);
-        let asked = self.ask_home(term, question, Deadline::after(HOME_WAIT));
+        let question = HomeRequest::FirstAnswer(request);
+        let asked = self.call_home(term, question, Deadline::after(HOME_WAIT));
         let row: Option<AnswerRow> = match asked.await {
             // A home cell that runs 0.2.0 does not support this request.
             Err(failure) if failure.kind == FailureKind::BadRequest => None,

@@ -19,7 +19,7 @@ use tokio::sync::{RwLock, watch};
 use tokio::time::Instant;
 
 use crate::check::ReplacementCheck;
-use crate::evidence::Answers;
+use crate::evidence::EvidenceSet;
 use crate::failures::{not_serving, refused};
 use crate::voter::Voter;
 
@@ -75,7 +75,7 @@ pub struct Cluster {
     /// The newest catalogue position of each other cell that this process has seen.
     pub(crate) seen: Mutex<BTreeMap<CellId, Position>>,
     /// The other cells' responses in the check whether this cell was replaced.
-    pub(crate) heard: watch::Sender<Answers>,
+    pub(crate) collected: watch::Sender<EvidenceSet>,
     pub(crate) stopping: watch::Sender<bool>,
 }
 
@@ -101,7 +101,7 @@ impl Cluster {
             rejoining: watch::Sender::default(),
             check,
             seen: Mutex::default(),
-            heard: watch::Sender::default(),
+            collected: watch::Sender::default(),
             stopping: watch::Sender::default(),
         })
     }
@@ -168,7 +168,7 @@ impl Debug for Cluster {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
     /// The home cell has acknowledged all catalogue changes up to this number.
-    pub(crate) told: Option<u64>,
+    pub(crate) delivered: Option<u64>,
     /// The error of the last attempt to notify the home cell, if it failed.
     pub(crate) failure: Option<Failure>,
 }

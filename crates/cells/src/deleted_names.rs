@@ -9,7 +9,7 @@ use tidemark_protocol::{Failure, FailureKind, Term};
 
 use crate::cluster::Cluster;
 use crate::failures::unavailable;
-use crate::questions::Question;
+use crate::home_requests::HomeRequest;
 use crate::waits::HOME_WAIT;
 
 impl Cluster {
@@ -24,8 +24,8 @@ impl Cluster {
             if !self.uses_registry() {
                 return self.was_deleted_here(name).await;
             }
-            let question = Question::WasDeleted(name.to_owned());
-            let asked = self.ask_home(term, question, Deadline::after(HOME_WAIT));
+            let question = HomeRequest::WasDeleted(name.to_owned());
+            let asked = self.call_home(term, question, Deadline::after(HOME_WAIT));
             asked.await.map_err(|failure| match failure.kind == FailureKind::BadRequest {
                 true => unavailable(format!(
                     "database '{name}' was not created, because the home cell runs a version before 0.3.0: upgrade it"

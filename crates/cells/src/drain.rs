@@ -48,7 +48,7 @@ impl Operations {
         self.check_rejoined()?;
         let cell = self.entry_of(drain.cell)?.id;
         if drain.after.is_none() {
-            let _turn = self.take_turn().await?;
+            let _turn = self.lock_operations().await?;
             let cells = self.cluster.cells()?;
             let mut open = cells
                 .living()
@@ -60,7 +60,7 @@ impl Operations {
                 )));
             }
             self.cluster
-                .take_state(term, cell, CellState::Draining)
+                .set_state(term, cell, CellState::Draining)
                 .await?;
             self.send_settings(cell).await?;
         } else if self.entry_of(cell)?.state != CellState::Draining {
@@ -72,8 +72,8 @@ impl Operations {
     /// Undoes a drain, at the home. Databases that have left stay where they are.
     pub(crate) async fn reopen(&self, term: Term, cell: CellId) -> Result<(), Failure> {
         self.check_rejoined()?;
-        let _turn = self.take_turn().await?;
-        self.cluster.take_state(term, cell, CellState::Open).await?;
+        let _turn = self.lock_operations().await?;
+        self.cluster.set_state(term, cell, CellState::Open).await?;
         self.send_settings(cell).await?;
         self.ask(cell, Step::CancelMoves).await
     }

@@ -11,7 +11,7 @@ use tidemark_protocol::{ClusterId, Epoch, LocalId, Position};
 pub(crate) const EVIDENCE_PATH: &str = "/tidemark/v1/cells/evidence";
 
 /// The path at which a voter fetches the evidence that another voter of its own cell has collected.
-pub(crate) const HEARD_PATH: &str = "/tidemark/v1/cells/evidence/heard";
+pub(crate) const COLLECTED_PATH: &str = "/tidemark/v1/cells/evidence/heard";
 
 /// The most moves in one answer.
 pub(crate) const ARRIVALS_MAX: usize = 10_000;
@@ -80,13 +80,13 @@ impl Evidence {
 
 /// The evidence received from other cells since this voter started, or since its process was last paused.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Answers {
+pub(crate) struct EvidenceSet {
     /// The merged evidence from all voters of a cell in one epoch.
     by_cell: BTreeMap<(CellId, Epoch), Evidence>,
     pub(crate) is_first_round_over: bool,
 }
 
-impl Answers {
+impl EvidenceSet {
     pub(crate) fn all(&self) -> impl Iterator<Item = &Evidence> {
         self.by_cell.values()
     }

@@ -7,9 +7,9 @@ use tidemark_protocol::ClusterId;
 use crate::claims::Verdict;
 use crate::drain::DrainProgress;
 use crate::evidence::{Evidence, Inquiry};
+use crate::home_requests::{Message, Reported};
 use crate::join::{JoinCell, Joined};
 use crate::operations::{CellSummary, Operation};
-use crate::questions::{Message, Reported};
 use crate::steps::{Description, Step};
 
 /// The messages of version 1. Each line is `{"KIND": MESSAGE}`.

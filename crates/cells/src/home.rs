@@ -14,14 +14,14 @@ use tidemark_protocol::{Failure, LocalId, RequestId, Term};
 
 use crate::cluster::Cluster;
 use crate::failures::{not_rejoined, refused, removed, replaced};
-use crate::questions::{HOME_PATH, Message, Question};
+use crate::home_requests::{HOME_PATH, HomeRequest, Message};
 
 impl Cluster {
     /// Sends a request to the home cell's leader, which may be this node.
-    pub(crate) async fn ask_home<A: DeserializeOwned>(
+    pub(crate) async fn call_home<A: DeserializeOwned>(
         &self,
         term: Term,
-        question: Question,
+        question: HomeRequest,
         deadline: Deadline,
     ) -> Result<A, Failure> {
         self.check_in_cluster()?;
@@ -53,7 +53,7 @@ impl Cluster {
         if self.awaits_rejoin()
             && matches!(
                 message.question,
-                Question::Rival { .. } | Question::Claim(_)
+                HomeRequest::Rival { .. } | HomeRequest::Claim(_)
             )
         {
             return Err(not_rejoined(CellId::HOME));
@@ -61,11 +61,11 @@ impl Cluster {
         let (registry, now_ms) = (self.registry(), self.clock.unix_ms());
         let sender = (message.cell, message.epoch);
         Ok(match message.question {
-            Question::Rival { name, request } => json!(registry.rival(&name, request).await?),
-            Question::Claim(claim) => json!(self.decide_claim(term, sender, &claim).await?),
-            Question::FirstAnswer(request) => json!(self.answer_row(request).await?),
-            Question::WasDeleted(name) => json!(self.was_deleted_anywhere(&name).await?),
-            Question::Tell {
+            HomeRequest::Rival { name, request } => json!(registry.rival(&name, request).await?),
+            HomeRequest::Claim(claim) => json!(self.decide_claim(term, sender, &claim).await?),
+            HomeRequest::FirstAnswer(request) => json!(self.answer_row(request).await?),
+            HomeRequest::WasDeleted(name) => json!(self.was_deleted_anywhere(&name).await?),
+            HomeRequest::Tell {
                 notices,
                 history_ms,
                 answers,
@@ -77,11 +77,11 @@ impl Cluster {
                 fail_point!("cells::after_notices");
                 json!(null)
             }
-            Question::Sweep(sweep) => {
+            HomeRequest::Sweep(sweep) => {
                 registry.sweep(term, sender, &sweep, now_ms).await?;
                 json!(registry.duplicates().await?)
             }
-            Question::Report(report) => json!(self.take_report(term, sender, report).await?),
+            HomeRequest::Report(report) => json!(self.record_report(term, sender, report).await?),
         })
     }
 
@@ -98,7 +98,7 @@ impl Cluster {
             return Err(removed(cell));
         }
         // A replaced cell's report is not refused: the response has the later epoch, which the sender acts on.
-        let is_report = matches!(message.question, Question::Report(_));
+        let is_report = matches!(message.question, HomeRequest::Report(_));
         if !is_report && self.later_epoch(cell, message.epoch).await?.is_some() {
             return Err(replaced(cell));
         }

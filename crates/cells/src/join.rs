@@ -98,7 +98,7 @@ impl Cluster {
             };
             drop(self.naming.write().await);
             self.await_writes(term).await?;
-            self.wait_told(Deadline::after(HOME_WAIT)).await?;
+            self.flush_outbox(Deadline::after(HOME_WAIT)).await?;
             let settings = self.settings()?;
             Ok(Joined { cell, settings })
         });
@@ -121,8 +121,8 @@ impl Cluster {
         if !self.uses_registry() {
             tracing::info!("the home enters its databases in the registry of names");
             self.registry().create(term).await?;
-            self.tell_all(term).await?;
-            self.wait_told(Deadline::after(HOME_WAIT)).await?;
+            self.send_all_names(term).await?;
+            self.flush_outbox(Deadline::after(HOME_WAIT)).await?;
         }
         let id = CellId(self.cells()?.all.keys().last().map_or(0, |id| id.0) + 1);
         let entry = CellEntry {

@@ -11,11 +11,12 @@ mod failures;
 #[doc(hidden)]
 pub mod fuzzing;
 mod home;
+mod home_requests;
 mod join;
 mod metrics;
 mod names;
 mod operations;
-mod questions;
+mod outbox;
 mod rehearsal;
 mod rejoin;
 mod remove;
@@ -23,7 +24,6 @@ mod replaced;
 mod routes;
 mod settings;
 mod steps;
-mod untold;
 mod voter;
 mod waits;
 

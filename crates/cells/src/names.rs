@@ -1,8 +1,8 @@
 //! Looks up and lists names: in this cell's catalogue, in its records of moves, and at the home in the registry.
 
 use futures_util::future::BoxFuture;
+use tidemark_catalogue::outbox;
 use tidemark_catalogue::registry::{self, Row};
-use tidemark_catalogue::untold;
 use tidemark_directory::Whereabouts;
 use tidemark_protocol::node::{DatabaseInfo, DatabaseList, ListDatabases};
 use tidemark_protocol::pattern::{MATCHES_MAX, MatchedDatabase, NamePattern};
@@ -150,7 +150,7 @@ impl Cluster {
             if !self.uses_registry() {
                 return Ok(names);
             }
-            names.untold = untold::count(&*self.voter).await?;
+            names.untold = outbox::count(&*self.voter).await?;
             if self.own() == CellId::HOME {
                 let all = ListDatabases {
                     limit: u64::MAX,

@@ -196,7 +196,7 @@ impl Operations {
     }
 
     /// Makes a cell resend all its database names to the home cell. Returns some of the duplicate names.
-    pub(crate) async fn hear_again(&self, cell: CellId) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn resync_names(&self, cell: CellId) -> Result<Vec<String>, Failure> {
         self.ask_within(cell, Step::TellAgain, LONG_WAIT).await
     }
 
@@ -219,7 +219,7 @@ impl Operations {
             return self.send(cell, step, limit).await;
         };
         cluster.confirm(term, Deadline::after(HOME_WAIT)).await?;
-        serde_json::from_value(self.take(term, step).await?).map_err(malformed)
+        serde_json::from_value(self.run_step(term, step).await?).map_err(malformed)
     }
 
     /// Sends a step to the voters on record for a cell, even if that is this node's own.
@@ -236,7 +236,11 @@ impl Operations {
             .await
     }
 
-    fn take(&self, term: Term, step: Step) -> BoxFuture<'_, Result<serde_json::Value, Failure>> {
+    fn run_step(
+        &self,
+        term: Term,
+        step: Step,
+    ) -> BoxFuture<'_, Result<serde_json::Value, Failure>> {
         Box::pin(async move {
             Ok(match step {
                 Step::Drain(drain) => json!(self.drain(term, drain).await?),
@@ -260,7 +264,7 @@ impl Operations {
                 Step::Apply(change) => json!(self.apply(term, change).await?),
                 Step::TellAgain => {
                     self.cluster.report(term).await?;
-                    json!(self.cluster.tell_all_again(term).await?)
+                    json!(self.cluster.resend_all_names(term).await?)
                 }
                 Step::Serve(epoch) => json!(self.begin_to_serve(epoch).await?),
             })
@@ -303,7 +307,7 @@ impl Operations {
         Ok(())
     }
 
-    pub(crate) async fn take_turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
+    pub(crate) async fn lock_operations(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
         let turn = tokio::time::timeout(STEP_WAIT, self.running.lock()).await;
         turn.map_err(|_| unavailable("the home is busy with another `tidemark cells` command"))
     }
@@ -328,7 +332,7 @@ impl std::fmt::Debug for Operations {
 }
 
 async fn operation(State(this): State<Arc<Operations>>, request: Request) -> Response {
-    match this.cluster.question(request).await {
+    match this.cluster.read_request(request).await {
         Ok(operation) => reply(this.operate(operation).await),
         Err(response) => *response,
     }
@@ -343,7 +347,7 @@ async fn step(State(this): State<Arc<Operations>>, request: Request) -> Response
                 "a voter of cluster {own} was asked in place of one of cluster {wanted}"
             )));
         }
-        this.take(term, step).await
+        this.run_step(term, step).await
     };
     this.cluster.serve(Cluster::leading, request, take).await
 }

@@ -3,7 +3,7 @@
 //! The cell gets a new bookmark key, and with it a new cluster id. So the nodes of the live cluster refuse it, and it refuses them.
 //! If it was one of several cells, it becomes a home cell without other cells.
 
-use tidemark_catalogue::changes::READ_WHOLE_AGAIN;
+use tidemark_catalogue::changes::FORCE_FULL_RELOAD;
 use tidemark_catalogue::moves::recovery;
 use tidemark_catalogue::settings::{
     self, BOOKMARK_KEY, CELL, FENCED, LOST, OWN_CELL, REPORTED, set_cell,
@@ -20,7 +20,7 @@ impl Cluster {
         let key = Value::Blob(key.to_bytes().to_vec());
         let mut statements = vec![
             settings::set_value(BOOKMARK_KEY, key),
-            statement(READ_WHOLE_AGAIN, []),
+            statement(FORCE_FULL_RELOAD, []),
         ];
         if !self.directory.has_cells() {
             return Ok(statements);

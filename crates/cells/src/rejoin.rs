@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use tidemark_catalogue::moves::recovery::Stay;
-use tidemark_catalogue::registry::Registered;
+use tidemark_catalogue::registry::RegistryRow;
 use tidemark_catalogue::settings::{self, LOST, remove_setting};
 use tidemark_protocol::placement::{CellId, CellState};
 use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Term};
@@ -40,15 +40,15 @@ use crate::cluster::Cluster;
 use crate::failures::{not_rejoined, not_serving, refused, unavailable};
 use crate::operations::Operations;
 use crate::steps::{Action, Change, Description, Rejoin, Step};
-use crate::waits::{HOME_WAIT, NEWS_WAIT};
+use crate::waits::{HOME_WAIT, PROPAGATION_WAIT};
 
 /// The placeholder epoch of a cell that was removed as lost.
-pub(crate) const NEVER: Epoch = Epoch(u32::MAX);
+pub(crate) const LOST_EPOCH: Epoch = Epoch(u32::MAX);
 /// The number of databases whose owners are decided in one batch.
 const BATCH: usize = 1000;
 
 /// The recovered and the lost cells, with their new epochs.
-type Recovered = BTreeMap<CellId, Epoch>;
+type RecoveredCells = BTreeMap<CellId, Epoch>;
 
 impl Cluster {
     /// Takes part in a rejoin as the leader of `term`, and returns when this recovered cell may serve.
@@ -92,7 +92,7 @@ impl Operations {
             return Err(not_serving());
         }
         if let Some(home) = peers.get(&CellId::HOME).filter(|_| cell != CellId::HOME) {
-            self.reach_at(CellId::HOME, home);
+            self.set_cell_url(CellId::HOME, home);
         }
         let own = cluster.own_entry()?.voters.pop().ok_or_else(not_serving)?;
         peers.entry(cell).or_insert(own.url);
@@ -105,10 +105,10 @@ impl Operations {
         term: Term,
         Rejoin { cell, epoch, peers }: Rejoin,
     ) -> Result<Vec<String>, Failure> {
-        let _turn = self.take_turn().await?;
+        let _turn = self.lock_operations().await?;
         self.check_is_lost(cell, epoch).await?;
         for (cell, url) in &peers {
-            self.reach_at(*cell, url);
+            self.set_cell_url(*cell, url);
         }
         let cells = self.gather(term, peers.into_keys().collect()).await?;
         match cells.get(&cell).map(Description::epoch) {
@@ -130,10 +130,10 @@ impl Operations {
         cells: BTreeMap<CellId, Description>,
     ) -> Result<(), Failure> {
         let waiting = cells.values().filter(|it| it.awaits_rejoin);
-        let waiting: Recovered = waiting.map(|it| (it.entry.id, it.epoch())).collect();
+        let waiting: RecoveredCells = waiting.map(|it| (it.entry.id, it.epoch())).collect();
         let lost = settings::lost_cells(&*self.cluster.voter).await?;
         let mut recovered = waiting.clone();
-        recovered.extend(lost.iter().map(|cell| (*cell, NEVER)));
+        recovered.extend(lost.iter().map(|cell| (*cell, LOST_EPOCH)));
         let all: Vec<_> = cells.into_keys().collect();
 
         let (mut uuids, mut partners) = (BTreeSet::new(), BTreeSet::new());
@@ -146,11 +146,11 @@ impl Operations {
                 uuids.extend(known);
             }
             if lives && waiting.contains_key(&CellId::HOME) {
-                self.hear_again(asked).await?;
+                self.resync_names(asked).await?;
             }
         }
         if !recovered.is_empty() {
-            sleep(NEWS_WAIT).await;
+            sleep(PROPAGATION_WAIT).await;
         }
         for cell in recovered.keys() {
             uuids.extend(self.cluster.registry().databases_in(*cell).await?);
@@ -190,11 +190,11 @@ impl Operations {
 
         for cell in self.cluster.cells()?.all.values() {
             if cell.state == CellState::Removed {
-                self.cluster.take_state(term, cell.id, cell.state).await?;
+                self.cluster.set_state(term, cell.id, cell.state).await?;
             }
         }
         for cell in waiting.keys().chain(&partners) {
-            self.hear_again(*cell).await?;
+            self.resync_names(*cell).await?;
         }
         self.rename_duplicates(term, &recovered).await?;
         for cell in lost {
@@ -214,7 +214,7 @@ impl Operations {
     async fn settle(
         &self,
         term: Term,
-        recovered: &Recovered,
+        recovered: &RecoveredCells,
         uuids: &[DatabaseId],
         stays: Vec<Stay>,
         vanished: &BTreeSet<LocalId>,
@@ -257,14 +257,18 @@ impl Operations {
     }
 
     /// Renames databases that share a name. A database in a live cell keeps the name, or else the newest does.
-    async fn rename_duplicates(&self, term: Term, recovered: &Recovered) -> Result<(), Failure> {
+    async fn rename_duplicates(
+        &self,
+        term: Term,
+        recovered: &RecoveredCells,
+    ) -> Result<(), Failure> {
         let mut names = self.cluster.registry().duplicates().await?;
         while let Some(first) = names.first().cloned() {
             let mut changed = BTreeSet::new();
             for name in &names {
                 let mut holders = self.cluster.registry().holders(name).await?;
                 holders.sort_by_key(|it| recovered.contains_key(&it.cell));
-                for Registered { uuid, cell, .. } in holders.into_iter().skip(1) {
+                for RegistryRow { uuid, cell, .. } in holders.into_iter().skip(1) {
                     let (from, to) = (
                         name.clone(),
                         self.note_new_name(term, recovered, name, uuid).await?,
@@ -276,7 +280,7 @@ impl Operations {
                 }
             }
             for cell in changed {
-                self.hear_again(cell).await?;
+                self.resync_names(cell).await?;
             }
             names = self.cluster.registry().duplicates().await?;
             if names.contains(&first) {
@@ -291,7 +295,7 @@ impl Operations {
     async fn note_new_name(
         &self,
         term: Term,
-        recovered: &Recovered,
+        recovered: &RecoveredCells,
         name: &str,
         uuid: DatabaseId,
     ) -> Result<String, Failure> {

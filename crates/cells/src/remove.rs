@@ -13,7 +13,7 @@ use tidemark_protocol::{Failure, Term};
 
 use crate::failures::refused;
 use crate::operations::Operations;
-use crate::rejoin::NEVER;
+use crate::rejoin::LOST_EPOCH;
 use crate::steps::Step;
 use crate::waits::HOME_WAIT;
 
@@ -29,7 +29,7 @@ impl Operations {
         forget_history: bool,
     ) -> Result<(), Failure> {
         self.check_rejoined()?;
-        let _turn = self.take_turn().await?;
+        let _turn = self.lock_operations().await?;
         let refuse = |why: &str| Err(refused(format!("cell {cell} cannot be removed: {why}")));
         let entry = self.removable(cell)?;
         match entry.state {
@@ -64,9 +64,7 @@ impl Operations {
                 self.databases.take_over_replicas(entry).await?;
             }
         }
-        self.cluster
-            .take_state(term, cell, CellState::Removed)
-            .await
+        self.cluster.set_state(term, cell, CellState::Removed).await
     }
 
     /// Removes a lost cell; runs at the home cell. The other cells treat it as if it had been recovered empty.
@@ -75,7 +73,7 @@ impl Operations {
         term: Term,
         cell: CellId,
     ) -> Result<Vec<String>, Failure> {
-        let _turn = self.take_turn().await?;
+        let _turn = self.lock_operations().await?;
         let entry = self.removable(cell)?;
         if entry.state != CellState::Removed {
             if self.describe(cell).await.is_ok() {
@@ -94,7 +92,10 @@ impl Operations {
         }
         self.reconcile(term, self.gather(term, BTreeSet::new()).await?)
             .await?;
-        self.cluster.registry().report_of(term, cell, NEVER).await
+        self.cluster
+            .registry()
+            .report_of(term, cell, LOST_EPOCH)
+            .await
     }
 
     fn removable(&self, cell: CellId) -> Result<CellEntry, Failure> {
@@ -117,20 +118,20 @@ impl Operations {
         let mut moves = moves::unfinished(&*cluster.voter).await?;
         // The target of an open move needs nothing more from its source.
         moves.retain(|row| own == cell || (row.cell == cell && row.state != moves::RowState::Open));
-        let moving = some_of(moves.iter().map(|row| row.name.as_str()));
+        let moving = list_names(moves.iter().map(|row| row.name.as_str()));
         let mut obstacles =
             Vec::from_iter(moving.map(|it| format!("cell {own} has yet to finish moving {it}")));
         if own != cell {
             return Ok(obstacles);
         }
-        let held = some_of(cluster.catalogue()?.entries().map(|it| it.final_name()));
+        let held = list_names(cluster.catalogue()?.entries().map(|it| it.final_name()));
         obstacles.extend(held.map(|it| format!("it still has {it}")));
-        cluster.wait_told(Deadline::after(HOME_WAIT)).await?;
+        cluster.flush_outbox(Deadline::after(HOME_WAIT)).await?;
         if !forget_history {
             let kept_ms = u64::try_from(cluster.config.history.as_millis()).unwrap_or(u64::MAX);
             let mut gone = cluster.cell.deletions().await?;
             gone.retain(|it| it.deleted_ms.saturating_add(kept_ms) > cluster.clock.expiry_ms());
-            let names = some_of(gone.iter().map(|it| it.entry.final_name()));
+            let names = list_names(gone.iter().map(|it| it.entry.final_name()));
             obstacles.extend(names.map(|it| {
                 format!("it has history of {it}: wait until that is older than --history, or give it up with --forget-history")
             }));
@@ -139,7 +140,7 @@ impl Operations {
     }
 }
 
-fn some_of<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
+fn list_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
     let all: BTreeSet<_> = names.collect();
     let named: Vec<_> = all
         .iter()

@@ -18,7 +18,7 @@ use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Epoch, Failure, Position, Statement, Term};
 
 use crate::cluster::Cluster;
-use crate::evidence::Answers;
+use crate::evidence::EvidenceSet;
 use crate::failures::{not_serving, outdated, removed, replaced};
 use crate::waits::{HOME_WAIT, repeat};
 
@@ -80,11 +80,11 @@ impl Cluster {
     pub(crate) async fn keep_checking(&self) {
         loop {
             self.check.begin();
-            self.heard.send_replace(Answers::default());
+            self.collected.send_replace(EvidenceSet::default());
             tokio::select! {
                 biased;
                 () = self.check.paused() => {}
-                () = self.keep_asking() => {}
+                () = self.poll_cells() => {}
                 () = repeat("compare this cell with what the others know of it", || self.compare()) => {}
             }
         }
@@ -92,9 +92,9 @@ impl Cluster {
 
     /// Compares the other cells' evidence with the catalogue, and then waits for new evidence or a new term.
     async fn compare(&self) -> Result<(), Failure> {
-        let (mut changes, mut terms) = (self.heard.subscribe(), self.voter.term());
+        let (mut changes, mut terms) = (self.collected.subscribe(), self.voter.term());
         let (answers, term) = (changes.borrow().clone(), *terms.borrow());
-        let mut record = self.given_up(&answers).await?;
+        let mut record = self.stop_statements(&answers).await?;
         if let Some(term) = term
             && record.is_none()
             && self.why_outdated(&answers).await?.is_some()
@@ -122,7 +122,10 @@ impl Cluster {
     }
 
     /// Returns the statements that stop this cell, if another cell reports it as removed or recovered elsewhere.
-    async fn given_up(&self, answers: &Answers) -> Result<Option<Vec<Statement>>, Failure> {
+    async fn stop_statements(
+        &self,
+        answers: &EvidenceSet,
+    ) -> Result<Option<Vec<Statement>>, Failure> {
         let (own, epoch) = (self.own(), self.position()?.epoch);
         for evidence in answers.all() {
             let successor = evidence.epoch.filter(|known| *known > epoch);
@@ -141,7 +144,7 @@ impl Cluster {
     }
 
     /// Describes the evidence, if any, that this voter's catalogue lacks something that its cell has committed.
-    async fn why_outdated(&self, answers: &Answers) -> Result<Option<String>, Failure> {
+    async fn why_outdated(&self, answers: &EvidenceSet) -> Result<Option<String>, Failure> {
         for evidence in answers.all() {
             let reason = evidence.missing_from(&*self.catalogue()?, self.position()?);
             if reason.is_some() && self.is_current(evidence).await? {

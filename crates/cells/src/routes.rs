@@ -15,16 +15,16 @@ use serde::{Deserialize, Serialize};
 use tidemark_directory::{NAMES_PATH, SETTINGS_PATH, not_leader, refusal, reply};
 use tidemark_host::Deadline;
 use tidemark_net::unauthorized;
-use tidemark_protocol::cluster::{CELL_MAP_PATH, ClusterMap, Counted};
+use tidemark_protocol::cluster::{CELL_MAP_PATH, ClusterMap, CommitScope};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, Node, Term, headers};
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
-use crate::evidence::{EVIDENCE_PATH, HEARD_PATH};
+use crate::evidence::{COLLECTED_PATH, EVIDENCE_PATH};
 use crate::failures::{refused, unavailable};
+use crate::home_requests::HOME_PATH;
 use crate::join::JOIN_PATH;
-use crate::questions::HOME_PATH;
 
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The timeout for reading a request's body.
@@ -55,7 +55,7 @@ impl Cluster {
             .route(HOME_PATH, post(home))
             .route(JOIN_PATH, post(join))
             .route(EVIDENCE_PATH, post(evidence))
-            .route(HEARD_PATH, post(heard))
+            .route(COLLECTED_PATH, post(collected))
             .with_state((Arc::clone(self), node))
     }
 
@@ -72,7 +72,7 @@ impl Cluster {
         F: Future<Output = Result<A, Failure>>,
     {
         let cell = meant_for(request.headers());
-        match self.question(request).await {
+        match self.read_request(request).await {
             Ok(question) => {
                 self.as_leader(term_of, cell, |term| work(term, question))
                     .await
@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Checks a request's cluster secret, and parses its JSON body.
-    pub(crate) async fn question<Q: DeserializeOwned>(
+    pub(crate) async fn read_request<Q: DeserializeOwned>(
         &self,
         request: Request,
     ) -> Result<Q, Box<Response>> {
@@ -195,7 +195,7 @@ async fn name(
 
 async fn map(State((cluster, node)): Shared, headers: HeaderMap) -> Response {
     let map = async {
-        let (status, commits) = (node.summary().await, node.commits(Counted::All).await);
+        let (status, commits) = (node.summary().await, node.commits(CommitScope::All).await);
         let map = ClusterMap::drawn(&status, commits, node.cluster(), None);
         Ok(map.with_children(&node.children()))
     };
@@ -208,16 +208,16 @@ async fn home(State((cluster, _)): Shared, request: Request) -> Response {
 }
 
 async fn evidence(State((cluster, _)): Shared, request: Request) -> Response {
-    match cluster.question(request).await {
+    match cluster.read_request(request).await {
         Ok(_) if cluster.position().is_err() => not_leader(None),
         Ok(inquiry) => reply(cluster.evidence(inquiry).await),
         Err(response) => *response,
     }
 }
 
-async fn heard(State((cluster, _)): Shared, request: Request) -> Response {
-    match cluster.question(request).await {
-        Ok(inquiry) => reply(cluster.heard_against(&inquiry)),
+async fn collected(State((cluster, _)): Shared, request: Request) -> Response {
+    match cluster.read_request(request).await {
+        Ok(inquiry) => reply(cluster.evidence_against(&inquiry)),
         Err(response) => *response,
     }
 }

@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::Cluster;
 use crate::failures::{refused, replaced, unavailable};
-use crate::questions::{Question, Report, Reported};
+use crate::home_requests::{HomeRequest, Report, Reported};
 use crate::waits::HOME_WAIT;
 
 /// How long a long poll waits for a new version of the settings.
@@ -93,7 +93,7 @@ impl Cluster {
         let is_ours = home.bookmark_key == own.bookmark_key && successor.is_none();
         let Some(cells) = home.cells.filter(|it| is_ours && it.own == CellId::HOME) else {
             let url = self.directory.leader(CellId::HOME).unwrap_or_default();
-            self.directory.pass_over(CellId::HOME, &url, None);
+            self.directory.skip_voter(CellId::HOME, &url, None);
             let text =
                 format!("{url} is not the home of this cell's cluster, or no longer: check --home");
             return Err(unavailable(text));
@@ -111,7 +111,7 @@ impl Cluster {
             }
         }
         for token in only_here.into_values() {
-            match self.counts(token) {
+            match self.is_unexpired(token) {
                 true => home_lacks = true,
                 false => statements.push(remove_setting(REVOKED, &token.id)),
             }
@@ -126,14 +126,14 @@ impl Cluster {
         Ok(home.version)
     }
 
-    fn counts(&self, token: &RevokedToken) -> bool {
+    fn is_unexpired(&self, token: &RevokedToken) -> bool {
         token
             .expires
             .is_none_or(|at| at > self.clock.expiry_ms() / 1000)
     }
 
     /// Reports this cell's voters to the home cell if they differ from the list of cells, and then sleeps.
-    pub(crate) async fn keep_reported(&self, term: Term) -> Result<(), Failure> {
+    pub(crate) async fn report_if_changed(&self, term: Term) -> Result<(), Failure> {
         let entry = self.own_entry()?;
         let listed = self.cells()?.all.get(&entry.id).cloned();
         if listed.as_ref() != Some(&entry) {
@@ -157,12 +157,12 @@ impl Cluster {
 
     /// Sends this cell's voters and revoked tokens to the home cell.
     pub(crate) async fn report(&self, term: Term) -> Result<(), Failure> {
-        let report = Question::Report(Report {
+        let report = HomeRequest::Report(Report {
             entry: self.own_entry()?,
             revoked: self.catalogue()?.revoked().collect(),
         });
         let answer: Reported = self
-            .ask_home(term, report, Deadline::after(HOME_WAIT))
+            .call_home(term, report, Deadline::after(HOME_WAIT))
             .await?;
         if let Some(epoch) = answer.replaced_in {
             let statements = vec![self.note_successor(epoch)];
@@ -192,7 +192,7 @@ impl Cluster {
     }
 
     /// Records a report, at the home.
-    pub(crate) async fn take_report(
+    pub(crate) async fn record_report(
         &self,
         term: Term,
         (cell, epoch): (CellId, Epoch),
@@ -208,7 +208,8 @@ impl Cluster {
         entry.state = self.cells()?.all.get(&cell).unwrap_or(&entry).state;
         let mut statements = vec![set_cell(&entry), reported];
         let catalogue = self.catalogue()?;
-        let is_new = |token: &&RevokedToken| self.counts(token) && !catalogue.is_revoked(&token.id);
+        let is_new =
+            |token: &&RevokedToken| self.is_unexpired(token) && !catalogue.is_revoked(&token.id);
         statements.extend(revoked.iter().filter(is_new).map(set_revoked));
         drop(catalogue);
         self.write_catalogue(term, statements).await?;
@@ -216,7 +217,7 @@ impl Cluster {
     }
 
     /// Changes the state of a cell at the home. A removal is final, and frees the names that the cell still has.
-    pub(crate) async fn take_state(
+    pub(crate) async fn set_state(
         &self,
         term: Term,
         cell: CellId,

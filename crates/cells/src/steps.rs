@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tidemark_catalogue::moves::recovery::{Neighbour, Stay};
+use tidemark_catalogue::moves::recovery::{MoveEnd, Stay};
 use tidemark_directory::ClusterSettings;
 use tidemark_protocol::placement::{CellEntry, CellId};
 use tidemark_protocol::{DatabaseId, Epoch, Region};
@@ -92,5 +92,5 @@ pub(crate) enum Action {
     /// Undoes a move whose target was lost. The database then counts as deleted in the source cell.
     UndoMove,
     /// Deletes the copy as one that was given away. Its history stays.
-    GiveUp(Neighbour),
+    GiveUp(MoveEnd),
 }

@@ -17,7 +17,8 @@ pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 pub(crate) const ROUND_WAIT: Duration = Duration::from_secs(3);
 
 /// The longest time until a running voter gets another cell's new evidence: a polling round, the pause, a slow response.
-pub(crate) const NEWS_WAIT: Duration = ROUND_WAIT.saturating_add(PAUSE_MAX.saturating_mul(4));
+pub(crate) const PROPAGATION_WAIT: Duration =
+    ROUND_WAIT.saturating_add(PAUSE_MAX.saturating_mul(4));
 
 /// Runs `step` in an endless loop. Backs off after a failure, and logs the first of consecutive failures.
 pub(crate) async fn repeat<F: Future<Output = Result<(), Failure>>>(

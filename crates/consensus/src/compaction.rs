@@ -156,7 +156,7 @@ impl Inner {
         let had_by_all = replication
             .map(|matched| matched.map(|log_id| log_id.index))
             .fold(kept, std::cmp::min);
-        let bytes_kept = self.log_bytes_kept.min(self.space.look().free / 4);
+        let bytes_kept = self.log_bytes_kept.min(self.space.measure().free / 4);
         let too_long = self.log.index_before(bytes_kept);
         had_by_all.max(too_long.map(|index| index.min(durable)))
     }

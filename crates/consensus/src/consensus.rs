@@ -76,7 +76,7 @@ pub(crate) struct Inner {
     pub(crate) interleaving: Mutex<()>,
     pub(crate) own_command: OwnCommand,
     /// The payload kinds that each member is known to support.
-    pub(crate) kinds_read: parking_lot::Mutex<HashSet<(Incarnation, u8)>>,
+    pub(crate) supported_kinds: parking_lot::Mutex<HashSet<(Incarnation, u8)>>,
     /// The number of the last chunked command. A single entry is submitted under the read lock, and contiguous chunks
     /// under the write lock.
     pub(crate) submit_lock: parking_lot::RwLock<u64>,
@@ -127,15 +127,15 @@ impl Consensus {
 }
 
 impl Inner {
-    /// Runs `look` on openraft's internal state, which is newer than the metrics. Unlike `with_raft_state`, this logs no error if the
+    /// Runs `inspect` on openraft's internal state, which is newer than the metrics. Unlike `with_raft_state`, this logs no error if the
     /// caller was cancelled meanwhile.
     pub(crate) async fn in_state<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&RaftState<Cell>) -> T + Send + 'static,
+        inspect: impl FnOnce(&RaftState<Cell>) -> T + Send + 'static,
     ) -> Result<T, WaitError> {
-        let (tell, found) = oneshot::channel();
-        let look = move |state: &RaftState<Cell>| drop(tell.send(look(state)));
-        self.raft.external_request(look).await.map_err(stopped)?;
+        let (sender, found) = oneshot::channel();
+        let inspect = move |state: &RaftState<Cell>| drop(sender.send(inspect(state)));
+        self.raft.external_request(inspect).await.map_err(stopped)?;
         found.await.map_err(|_closed| WaitError::Stopped)
     }
 

@@ -14,7 +14,7 @@ use crate::Consensus;
 use crate::types::CellEntry;
 
 /// A follower checks its free space again after accepting this many bytes.
-const LOOK_EVERY_BYTES: u64 = 512 << 10;
+const CHECK_EVERY_BYTES: u64 = 512 << 10;
 /// The disk overhead of an entry, besides its command.
 const ENTRY_BYTES: u64 = 128;
 
@@ -37,7 +37,7 @@ impl SpaceGuard {
         }
     }
 
-    pub(crate) fn look(&self) -> Space {
+    pub(crate) fn measure(&self) -> Space {
         // Ignore the error: a broken disk also fails the next write.
         self.directory.space().unwrap_or(Space::UNKNOWN)
     }
@@ -50,12 +50,12 @@ impl Consensus {
         let next = inner.metrics().last_applied.map_or(0, |it| it.index + 1);
         let in_memory = budget.committed_bytes.used() + budget.dirty_page_bytes.used();
         let owed = inner.log.unflushed_bytes() + inner.log.bytes_from(next) + in_memory as u64;
-        inner.space.look().after(owed)
+        inner.space.measure().after(owed)
     }
 
     /// Returns the space that is left now.
     pub fn present_disk_space(&self) -> Space {
-        self.inner.space.look()
+        self.inner.space.measure()
     }
 
     /// Returns the free space to report to the leader. A follower that has refused entries reports none until its log advances: even
@@ -96,7 +96,7 @@ impl Consensus {
         }
         let room = self.disk_space().for_log();
         let left = fits(room);
-        let credit = left.map_or(0, |left| left.min(LOOK_EVERY_BYTES));
+        let credit = left.map_or(0, |left| left.min(CHECK_EVERY_BYTES));
         guard.credit.store(credit, Relaxed);
         let refused_at = left.is_none().then(|| self.log_end());
         let has_refused = std::mem::replace(&mut *guard.refused_at.lock(), refused_at).is_some();

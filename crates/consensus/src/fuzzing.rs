@@ -1,4 +1,4 @@
-//! Entry points to this crate's private decoders, for fuzz targets alone (feature `fuzzing`).
+//! Entry points to this crate's private decoders, for fuzz targets alone.
 //!
 //! Each function takes any bytes, and decodes or refuses them. It panics unless what it decoded survives a round trip.
 

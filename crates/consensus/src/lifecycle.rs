@@ -150,7 +150,7 @@ impl Consensus {
                 interleave_from: config.interleave_from,
                 interleaving: Mutex::default(),
                 own_command,
-                kinds_read: parking_lot::Mutex::default(),
+                supported_kinds: parking_lot::Mutex::default(),
                 submit_lock: parking_lot::RwLock::default(),
                 failure,
                 leadership,

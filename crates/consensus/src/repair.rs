@@ -27,7 +27,7 @@ pub struct Pause {
 
 impl Pause {
     /// Whether the pause is still in effect.
-    pub fn lasts(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         !self.resume.is_closed()
     }
 }
@@ -47,7 +47,7 @@ impl Consensus {
                 Box::pin(async move {
                     tokio::select! {
                         _ = resumed => {}
-                        () = needed(metrics) => {}
+                        () = must_resume(metrics) => {}
                         () = stopping.cancelled() => {}
                     }
                 })
@@ -60,7 +60,7 @@ impl Consensus {
 }
 
 /// Resolves when the state machine must resume applying.
-async fn needed(mut metrics: alias::WatchReceiverOf<Cell, RaftMetrics<Cell>>) {
+async fn must_resume(mut metrics: alias::WatchReceiverOf<Cell, RaftMetrics<Cell>>) {
     loop {
         {
             let now = metrics.borrow_watched();

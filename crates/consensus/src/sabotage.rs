@@ -5,7 +5,7 @@
 use fail::fail_point;
 
 /// The log reports as durable what it has not synced.
-pub(crate) fn forgets_fsync() -> bool {
+pub(crate) fn skips_fsync() -> bool {
     fail_point!("sabotage::fsync", |_| true);
     false
 }

@@ -1,4 +1,4 @@
-//! Helpers for the tests of this crate and of its users (feature `testing`).
+//! Helpers for the tests of this crate and of its users.
 
 #![allow(clippy::unwrap_used)]
 

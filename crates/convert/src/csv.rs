@@ -1,31 +1,31 @@
 //! Converts CSV to SQL.
 //!
 //! 1. [`layout`] finds the table in the file.
-//! 2. [`survey`] infers types from all cells, and [`header`] gives them their columns.
+//! 2. [`column_stats`] infers types from all cells, and [`header`] gives them their columns.
 //! 3. [`value`] writes each cell for its column.
 //!
 //! Whatever is guessed or left out gets a note. A row with a different number of cells than the header, or a word where numbers
 //! belong, fails the import.
 
-mod drawn;
+mod column_stats;
 mod header;
 mod layout;
 mod quotes;
 mod rows;
-mod survey;
+mod text_tables;
 mod value;
 
 use anyhow::{Context as _, bail};
 use tidemark_protocol::convert::EmptyRows;
 
+use self::column_stats::ColumnStats;
 use self::layout::Layout;
 use self::rows::{Cell, Row};
-use self::survey::Survey;
+use super::excerpt;
 use super::number::Number;
 use super::options::RowOptions;
 use super::row_writer::needs_quotes;
 use super::script::Script;
-use super::shown;
 use super::table::{Affinity, COLUMNS_MAX, Column, Insert, Table, create};
 use crate::counted;
 
@@ -53,7 +53,7 @@ pub(super) fn write(
 ) -> anyhow::Result<u64> {
     if options.delimiter.is_none()
         && options.header_line.is_none()
-        && let Some(note) = drawn::check(text)?
+        && let Some(note) = text_tables::check(text)?
     {
         script.note(note);
     }
@@ -97,7 +97,7 @@ pub(super) fn write(
         {
             script.note(format!(
                 "line {line} is taken as the header, though it has the number {} (--header-line, --no-header)",
-                shown(number)
+                excerpt(number)
             ));
         }
         let columns: Vec<_> = columns.iter().flatten().cloned().collect();
@@ -212,7 +212,7 @@ impl<'s> Sheet<'s> {
     }
 
     /// Lets numeric columns keep quoted cells as text, if the file leaves numbers and missing values unquoted.
-    fn keep_quoted_texts(&self, columns: &mut [Option<Column>], surveys: &[Survey]) {
+    fn keep_quoted_texts(&self, columns: &mut [Option<Column>], surveys: &[ColumnStats]) {
         let quotes_numbers = columns.iter().zip(surveys).any(|(column, survey)| {
             survey.has_quoted_number
                 && column
@@ -221,7 +221,9 @@ impl<'s> Sheet<'s> {
         });
         // Python can quote all but numbers, and then writes `""` for a missing one.
         let first = &self.layout.first.cells;
-        let quotes_all_texts = first.iter().all(|cell| cell.is_quoted || cell.is_figure())
+        let quotes_all_texts = first
+            .iter()
+            .all(|cell| cell.is_quoted || cell.looks_numeric())
             && first
                 .iter()
                 .any(|cell| cell.is_quoted && !needs_quotes(&cell.text));
@@ -238,8 +240,8 @@ impl<'s> Sheet<'s> {
     }
 
     /// Scans all cells to infer column types, and reports rows that may not be data, such as totals.
-    fn survey(&self, script: &mut Script) -> anyhow::Result<Vec<Survey>> {
-        let mut surveys = vec![Survey::default(); self.names.len()];
+    fn survey(&self, script: &mut Script) -> anyhow::Result<Vec<ColumnStats>> {
+        let mut surveys = vec![ColumnStats::default(); self.names.len()];
         let (mut empty, mut repeated, mut last) = (0, None, None);
         for row in self.layout.rows() {
             let row = row?;

@@ -23,14 +23,14 @@ pub fn from_sql(
     let form = match output.format {
         FileFormat::Sql => return Ok((sql.to_owned(), Vec::new())),
         FileFormat::Sqlite => {
-            return built(sql, work, statement_bytes).map(|_| (work.join(BUILT), Vec::new()));
+            return build_db(sql, work, statement_bytes).map(|_| (work.join(DB_FILE), Vec::new()));
         }
         FileFormat::Csv => RowFormat::Csv,
         FileFormat::Tsv => RowFormat::Tsv,
         FileFormat::Json => RowFormat::Json,
         FileFormat::Jsonl => RowFormat::JsonLines,
     };
-    let mut file = built(sql, work, statement_bytes)?;
+    let mut file = build_db(sql, work, statement_bytes)?;
     let table = only_table(&mut file, &output.tables)?;
     let path = work.join("rows");
     let out = std::fs::File::create(&path).context("write the rows")?;
@@ -50,13 +50,13 @@ pub fn from_sql(
 }
 
 /// The name of the SQLite file in the work folder.
-const BUILT: &str = "export.db";
+const DB_FILE: &str = "export.db";
 
-fn built(sql: &Path, work: &Path, statement_bytes: usize) -> anyhow::Result<SqliteFile> {
+fn build_db(sql: &Path, work: &Path, statement_bytes: usize) -> anyhow::Result<SqliteFile> {
     let sql = Arc::new(DiskFile::from(std::fs::File::open(sql)?));
     let sql = SqlFile::open(sql).context("read the export")?;
     Ok(SqliteFile::create(
-        &work.join(BUILT),
+        &work.join(DB_FILE),
         sql.text(),
         statement_bytes,
     )?)

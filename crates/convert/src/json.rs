@@ -15,9 +15,9 @@ use serde_json::value::RawValue;
 use tidemark_protocol::{ValueRef, dump};
 
 use self::objects::{Object, Objects};
+use super::excerpt;
 use super::number::Number;
 use super::script::{Script, text as quote};
-use super::shown;
 use super::table::{Affinity, COLUMNS_MAX, Column, Insert, Table, create};
 
 /// Writes the objects of `text` for a table, which is made if there is none. Returns how many there are.
@@ -65,7 +65,7 @@ pub(super) fn write(
             let place = || format!("line {line}, \"{name}\"");
             let mut field = Field::read(value).with_context(place)?;
             // D1's responses encode a blob as an array of numbers.
-            if objects.has_opened_answer
+            if objects.has_unwrapped_d1
                 && column.affinity == Affinity::Blob
                 && let Field::Nested(list) = field
                 && let Ok(bytes) = serde_json::from_str(list)
@@ -92,7 +92,7 @@ pub(super) fn write(
             "{place}: digits beyond the 18th, as sqlite3 prints them, are rounded"
         ));
     }
-    if objects.has_opened_answer {
+    if objects.has_unwrapped_d1 {
         script.note("the file is the answer to a query: its \"results\" are the rows".to_owned());
     }
     Ok(insert.rows())
@@ -116,7 +116,7 @@ fn columns_of<'t>(
 }
 
 /// What the values of a new column have in common.
-struct Survey {
+struct ColumnStats {
     name: String,
     affinity: Option<Affinity>,
     /// The first number that would lose digits as a double, with its line.
@@ -141,7 +141,7 @@ fn infer_columns(text: &str, may_round: bool, script: &mut Script) -> anyhow::Re
                     objects.line
                 );
             } else if index == surveys.len() {
-                surveys.push(Survey {
+                surveys.push(ColumnStats {
                     name,
                     affinity: None,
                     long: None,
@@ -154,7 +154,7 @@ fn infer_columns(text: &str, may_round: bool, script: &mut Script) -> anyhow::Re
                 Some(Field::Number(number)) => {
                     if !may_round && !number.fits_real() && !number.is_padded_real() {
                         survey.long.get_or_insert_with(|| {
-                            format!("{} on line {}", shown(number.text), objects.line)
+                            format!("{} on line {}", excerpt(number.text), objects.line)
                         });
                     }
                     Affinity::Real
@@ -179,7 +179,7 @@ fn infer_columns(text: &str, may_round: bool, script: &mut Script) -> anyhow::Re
             surveys[index].name
         ));
     }
-    let column = |Survey {
+    let column = |ColumnStats {
                       name,
                       affinity,
                       long,

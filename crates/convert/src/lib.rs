@@ -69,7 +69,7 @@ pub fn counted(count: u64, of: &str) -> String {
 }
 
 /// Shortens a piece of a file for a message.
-fn shown(text: &str) -> String {
+fn excerpt(text: &str) -> String {
     const CHARS_MAX: usize = 40;
     match text.char_indices().nth(CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),

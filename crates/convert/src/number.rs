@@ -3,7 +3,7 @@
 use anyhow::bail;
 use tidemark_protocol::{ValueRef, dump};
 
-use super::shown;
+use super::excerpt;
 use super::table::Affinity;
 
 /// A double preserves any decimal number with up to this many digits.
@@ -103,7 +103,7 @@ impl<'t> Number<'t> {
         if !may_round && (is_too_large || !self.fits_real()) {
             bail!(
                 "{} does not fit into 64 bits and would become {:?}: use a TEXT column, or --round-numbers",
-                shown(self.text),
+                excerpt(self.text),
                 self.real()
             );
         }

@@ -8,7 +8,7 @@ use md5::{Digest as _, Md5};
 use tempfile::NamedTempFile;
 use tidemark_engine::SqlFile;
 use tidemark_host::DiskFile;
-use tidemark_protocol::convert::{Converted, Origin};
+use tidemark_protocol::convert::{ConversionReport, Origin};
 use tidemark_protocol::{ValueRef, dump};
 
 /// SQL that is being written.
@@ -17,7 +17,7 @@ pub(super) struct Script {
     hash: Md5,
     bytes: u64,
     lines: u64,
-    converted: Converted,
+    converted: ConversionReport,
 }
 
 /// A finished script.
@@ -26,7 +26,7 @@ pub struct ScriptFile {
     pub file: NamedTempFile,
     pub md5: String,
     pub bytes: u64,
-    pub converted: Converted,
+    pub converted: ConversionReport,
 }
 
 impl ScriptFile {
@@ -62,7 +62,7 @@ impl Script {
             hash: Md5::new(),
             bytes: 0,
             lines: 0,
-            converted: Converted::default(),
+            converted: ConversionReport::default(),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use tidemark_protocol::dump::{EndCheck, FIRST_LINE, cut_off_warning};
+use tidemark_protocol::dump::{FIRST_LINE, TruncationCheck, cut_off_warning};
 use tidemark_protocol::sql::first_token;
 
 use super::script::Script;
@@ -17,7 +17,7 @@ const OTHER_DUMPS: [&str; 4] = [
 ];
 
 pub(super) fn write(script: &mut Script, text: &str) -> anyhow::Result<()> {
-    EndCheck::text(text)?;
+    TruncationCheck::text(text)?;
     let text = &*with_line_feeds(text);
     for warning in cut_off_warning(text)
         .into_iter()

@@ -22,7 +22,7 @@ type Page = Result<Query<PageQuery>, QueryRejection>;
 
 pub(crate) async fn accounts(gateway: Shared, page: Page, request: Request) -> Response {
     answer(&gateway, request, async {
-        Ok(only(&page, &Account::new(ACCOUNT)))
+        Ok(single_page(&page, &Account::new(ACCOUNT)))
     })
     .await
 }
@@ -37,7 +37,7 @@ pub(crate) async fn account(gateway: Shared, path: NamePath, request: Request) -
 
 pub(crate) async fn memberships(gateway: Shared, page: Page, request: Request) -> Response {
     answer(&gateway, request, async {
-        Ok(only(&page, &Membership::default()))
+        Ok(single_page(&page, &Membership::default()))
     })
     .await
 }
@@ -67,7 +67,7 @@ async fn answer(
 }
 
 /// Returns a list with one item on its first page. Clients continue until a page is empty.
-fn only(page: &Page, item: &impl Serialize) -> Response {
+fn single_page(page: &Page, item: &impl Serialize) -> Response {
     let page = match page {
         Ok(Query(PageQuery { page: Some(page) })) => page.parse().unwrap_or(u64::MAX),
         Ok(Query(PageQuery { page: None })) | Err(_) => 1,

@@ -26,7 +26,7 @@ use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::check_database;
 use tidemark_gateway::metrics::Route;
-use tidemark_gateway::statistics::{Hour, HourFigures, Query, milliseconds};
+use tidemark_gateway::statistics::{Hour, HourStats, Query, milliseconds};
 use tidemark_protocol::d1::malformed;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
 
@@ -48,7 +48,7 @@ const VARIABLES_MAX: usize = FIELDS_MAX * QUESTION_BYTES_MAX;
 const LIMIT_MAX: usize = 10_000;
 
 #[derive(Deserialize)]
-struct Question {
+struct GraphqlRequest {
     query: String,
     variables: Option<Map<String, Value>>,
     #[serde(rename = "operationName")]
@@ -56,7 +56,7 @@ struct Question {
 }
 
 /// The arguments and grouping of one list field.
-struct Wanted {
+struct ListArgs {
     database: Option<String>,
     hours: RangeInclusive<Hour>,
     limit: usize,
@@ -70,15 +70,13 @@ pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
-        let question = Question::parse(&body.bytes)?;
+        let question = GraphqlRequest::parse(&body.bytes)?;
         let fields = match fields(&question) {
             Ok(fields) => fields,
             Err(error) => return Ok(refused(&error)),
         };
         // Each node counts only the queries that it serves. A node without the database forwards to the leader.
-        let mut names = fields
-            .iter()
-            .map(|(_, _, wanted)| wanted.database.as_deref());
+        let mut names = fields.iter().map(|(_, _, args)| args.database.as_deref());
         let only = names
             .next()
             .flatten()
@@ -108,19 +106,19 @@ pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
 async fn report(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
-    fields: &[(String, String, Wanted)],
+    fields: &[(String, String, ListArgs)],
     options: &RequestOptions,
 ) -> Result<Response, Failure> {
     let mut groups = Map::new();
-    for (name, field, wanted) in fields {
+    for (name, field, args) in fields {
         let mut list = match field.as_str() {
-            STORAGE => sizes(gateway, caller, wanted, options).await?,
-            ANALYTICS => by_hour(gateway, caller, wanted, options),
-            QUERIES => by_query(gateway, caller, wanted, options),
+            STORAGE => sizes(gateway, caller, args, options).await?,
+            ANALYTICS => by_hour(gateway, caller, args, options),
+            QUERIES => by_query(gateway, caller, args, options),
             // The fields of Cloudflare's other products are empty.
             _ => Vec::new(),
         };
-        list.truncate(wanted.limit);
+        list.truncate(args.limit);
         if list.len() > LIMIT_MAX {
             return Ok(refused(&format!(
                 "{name} has more than {LIMIT_MAX} groups: narrow the filter, or give a limit up to {LIMIT_MAX}"
@@ -131,7 +129,7 @@ async fn report(
     Ok(answer(&groups.into()))
 }
 
-impl Question {
+impl GraphqlRequest {
     fn parse(body: &[u8]) -> Result<Self, Failure> {
         let bytes = body.len();
         if bytes > QUESTION_BYTES_MAX {
@@ -144,13 +142,13 @@ impl Question {
 
 /// Parses a query without answering it.
 pub(crate) fn fuzz(body: &[u8]) {
-    if let Ok(question) = Question::parse(body) {
+    if let Ok(question) = GraphqlRequest::parse(body) {
         let _ = fields(&question);
     }
 }
 
 /// Returns the alias, name and arguments of each field under `viewer.accounts`.
-fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> {
+fn fields(question: &GraphqlRequest) -> Result<Vec<(String, String, ListArgs)>, String> {
     let document = parse_query::<String>(&question.query).map_err(|error| error.to_string())?;
     let mut variables = Variables {
         given: question.variables.clone().unwrap_or_default(),
@@ -175,7 +173,7 @@ fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> 
             OperationDefinition::Query(query) => {
                 for variable in &query.variable_definitions {
                     if let Some(default) = &variable.default_value {
-                        let default = plain(default, &mut variables)?;
+                        let default = to_json(default, &mut variables)?;
                         variables.given.entry(&variable.name).or_insert(default);
                     }
                 }
@@ -194,8 +192,8 @@ fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> 
                         return Err(format!("more than {FIELDS_MAX} lists at a time"));
                     }
                     let name = field.alias.as_ref().unwrap_or(&field.name).clone();
-                    let wanted = wanted(field, &mut variables)?;
-                    found.push((name, field.name.clone(), wanted));
+                    let args = args(field, &mut variables)?;
+                    found.push((name, field.name.clone(), args));
                 }
             }
         }
@@ -253,8 +251,8 @@ fn size(value: &Value) -> usize {
     }
 }
 
-fn wanted(field: &Field<'_, String>, variables: &mut Variables) -> Result<Wanted, String> {
-    let mut wanted = Wanted {
+fn args(field: &Field<'_, String>, variables: &mut Variables) -> Result<ListArgs, String> {
+    let mut args = ListArgs {
         database: None,
         hours: Hour(0)..=Hour(u64::MAX),
         // One over the limit, to detect a list that is too long.
@@ -265,23 +263,22 @@ fn wanted(field: &Field<'_, String>, variables: &mut Variables) -> Result<Wanted
     let list = &field.name;
     let example = example_group(list);
     for (name, argument) in &field.arguments {
-        match (name.as_str(), plain(argument, variables)?, &example) {
+        match (name.as_str(), to_json(argument, variables)?, &example) {
             // Ignore null arguments, and all arguments of unknown lists, which are always empty.
             (_, _, None) | ("limit" | "orderBy" | "filter", Value::Null, _) => {}
             ("limit", limit, _) => {
                 let wrong = || format!("the limit of {list} must be a whole number, 0 or more");
                 let limit = usize::try_from(limit.as_u64().ok_or_else(wrong)?);
-                wanted.limit = wanted.limit.min(limit.unwrap_or(usize::MAX));
+                args.limit = args.limit.min(limit.unwrap_or(usize::MAX));
             }
             ("orderBy", order, Some(example)) => {
                 let order = Order::parse(&order, example);
-                wanted.order = order.map_err(|reason| format!("orderBy of {list}: {reason}"))?;
-                wanted
-                    .order
+                args.order = order.map_err(|reason| format!("orderBy of {list}: {reason}"))?;
+                args.order
                     .dimensions()
-                    .for_each(|name| wanted.grouping.add(name));
+                    .for_each(|name| args.grouping.add(name));
             }
-            ("filter", filter, _) => narrow(&mut wanted, &filter)?,
+            ("filter", filter, _) => apply_filter(&mut args, &filter)?,
             (other, ..) => {
                 return Err(format!(
                     "{list} has no argument '{other}': it takes limit, orderBy and filter"
@@ -289,7 +286,7 @@ fn wanted(field: &Field<'_, String>, variables: &mut Variables) -> Result<Wanted
             }
         }
     }
-    Ok(wanted)
+    Ok(args)
 }
 
 /// Returns a group with all metrics of a list, or `None` if the list is not one of D1's.
@@ -297,18 +294,18 @@ fn example_group(list: &str) -> Option<Value> {
     let database = DatabaseId::CATALOGUE;
     match list {
         STORAGE => Some(size_group(Hour(0), database, 0)),
-        ANALYTICS => Some(hour_group(Hour(0), database, &HourFigures::default())),
+        ANALYTICS => Some(hour_group(Hour(0), database, &HourStats::default())),
         QUERIES => Some(query_group(&Query {
             text: "".into(),
             database,
-            figures: Default::default(),
+            stats: Default::default(),
         })),
         _ => None,
     }
 }
 
 /// Converts an argument to JSON, and substitutes its variables.
-fn plain(argument: &Argument<'_, String>, variables: &mut Variables) -> Result<Value, String> {
+fn to_json(argument: &Argument<'_, String>, variables: &mut Variables) -> Result<Value, String> {
     Ok(match argument {
         Argument::Variable(name) => variables.get(name)?,
         Argument::Int(number) => json!(number.as_i64()),
@@ -317,20 +314,21 @@ fn plain(argument: &Argument<'_, String>, variables: &mut Variables) -> Result<V
         Argument::Boolean(flag) => json!(flag),
         Argument::Null => Value::Null,
         Argument::List(items) => {
-            let items = items.iter().map(|item| plain(item, variables));
+            let items = items.iter().map(|item| to_json(item, variables));
             Value::Array(items.collect::<Result<_, _>>()?)
         }
         Argument::Object(fields) => {
-            let field = |(name, field): (&String, _)| Ok((name.clone(), plain(field, variables)?));
+            let field =
+                |(name, field): (&String, _)| Ok((name.clone(), to_json(field, variables)?));
             Value::Object(fields.iter().map(field).collect::<Result<_, String>>()?)
         }
     })
 }
 
 /// Applies the conditions of a filter, also those within `AND`. A timestamp counts as the hour that contains it.
-fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
+fn apply_filter(args: &mut ListArgs, filter: &Value) -> Result<(), String> {
     if let Value::Array(all) = filter {
-        return all.iter().try_for_each(|one| narrow(wanted, one));
+        return all.iter().try_for_each(|one| apply_filter(args, one));
     }
     let Value::Object(conditions) = filter else {
         if filter.is_null() {
@@ -341,9 +339,9 @@ fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
     for (name, value) in conditions {
         let unknown = || format!("the condition '{name}' is none that is answered");
         match (name.as_str(), value) {
-            ("AND", conditions) => narrow(wanted, conditions)?,
+            ("AND", conditions) => apply_filter(args, conditions)?,
             ("databaseId", Value::String(database)) => {
-                if wanted.database.get_or_insert_with(|| database.clone()) != database {
+                if args.database.get_or_insert_with(|| database.clone()) != database {
                     return Err("a filter may name only one databaseId".to_owned());
                 }
             }
@@ -354,8 +352,8 @@ fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
                 }
                 let span = span(moment)?;
                 let (first, last) = (span.first, span.last);
-                let (start, end) = (*wanted.hours.start(), *wanted.hours.end());
-                wanted.hours = match bound {
+                let (start, end) = (*args.hours.start(), *args.hours.end());
+                args.hours = match bound {
                     "eq" => start.max(first)..=end.min(last),
                     "geq" => start.max(first)..=end,
                     "gt" => start.max(Hour(last.0.saturating_add(u64::from(what == "date"))))..=end,
@@ -402,10 +400,10 @@ fn span(text: &str) -> Result<Span, String> {
 async fn sizes(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
-    wanted: &Wanted,
+    args: &ListArgs,
     options: &RequestOptions,
 ) -> Result<Vec<Value>, Failure> {
-    let Some(database) = &wanted.database else {
+    let Some(database) = &args.database else {
         return Ok(Vec::new());
     };
     check_database(database)?;
@@ -420,7 +418,7 @@ async fn sizes(
         let info = options.within_deadline(caller.database(database, options));
         info.await?.map(|info| (info.uuid, info.file_size))
     };
-    let found = found.filter(|_| wanted.hours.contains(&now)).into_iter();
+    let found = found.filter(|_| args.hours.contains(&now)).into_iter();
     Ok(found
         .map(|(uuid, bytes)| size_group(now, uuid, bytes))
         .collect())
@@ -441,13 +439,13 @@ fn dimensions(hour: Hour, database: DatabaseId) -> Value {
 }
 
 /// Resolves the filter's database. Returns `None` if it is unknown here, and `Some(None)` if the filter names none.
-fn of_whom(
+fn resolve_filter(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
-    wanted: &Wanted,
+    args: &ListArgs,
     options: &RequestOptions,
 ) -> Option<Option<DatabaseId>> {
-    match &wanted.database {
+    match &args.database {
         None => Some(None),
         // No rights check here: the calling functions filter out what the token may not read.
         Some(name) if gateway.directory.is_needed() => gateway.names.resolve(name).map(Some),
@@ -458,40 +456,40 @@ fn of_whom(
 fn by_hour(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
-    wanted: &Wanted,
+    args: &ListArgs,
     options: &RequestOptions,
 ) -> Vec<Value> {
-    let Some(database) = of_whom(gateway, caller, wanted, options) else {
+    let Some(database) = resolve_filter(gateway, caller, args, options) else {
         return Vec::new();
     };
-    let hours = gateway.statistics.hours(wanted.hours.clone(), database);
+    let hours = gateway.statistics.hours(args.hours.clone(), database);
     let hours = hours.into_iter();
     let seen = hours.filter(|(_, database, _)| caller.rights(*database).has(Right::Read));
-    let sums = wanted.grouping.sum(seen);
-    wanted.order.first(wanted.limit, sums, |sum| {
-        let mut group = hour_group(sum.hour, sum.database, &sum.figures);
+    let sums = args.grouping.sum(seen);
+    args.order.first(args.limit, sums, |sum| {
+        let mut group = hour_group(sum.hour, sum.database, &sum.stats);
         if sum.has_several
             && let Some(dimensions) = group["dimensions"].as_object_mut()
         {
-            dimensions.retain(|name, _| wanted.grouping.has(name));
+            dimensions.retain(|name, _| args.grouping.has(name));
         }
         group
     })
 }
 
-fn hour_group(hour: Hour, database: DatabaseId, figures: &HourFigures) -> Value {
-    let count = figures.count();
+fn hour_group(hour: Hour, database: DatabaseId, stats: &HourStats) -> Value {
+    let count = stats.count();
     json!({
         "count": count,
         "sum": {
-            "readQueries": figures.read_queries,
-            "writeQueries": figures.write_queries,
-            "rowsRead": figures.rows_read,
-            "rowsWritten": figures.rows_written,
-            "queryBatchResponseBytes": figures.answer_bytes,
+            "readQueries": stats.read_queries,
+            "writeQueries": stats.write_queries,
+            "rowsRead": stats.rows_read,
+            "rowsWritten": stats.rows_written,
+            "queryBatchResponseBytes": stats.answer_bytes,
         },
-        "avg": { "queryBatchTimeMs": average(milliseconds(figures.duration), count) },
-        "quantiles": { "queryBatchTimeMsP90": figures.duration_p90().map(milliseconds) },
+        "avg": { "queryBatchTimeMs": average(milliseconds(stats.duration), count) },
+        "quantiles": { "queryBatchTimeMsP90": stats.duration_p90().map(milliseconds) },
         "dimensions": dimensions(hour, database),
     })
 }
@@ -499,35 +497,35 @@ fn hour_group(hour: Hour, database: DatabaseId, figures: &HourFigures) -> Value 
 fn by_query(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
-    wanted: &Wanted,
+    args: &ListArgs,
     options: &RequestOptions,
 ) -> Vec<Value> {
-    let Some(database) = of_whom(gateway, caller, wanted, options) else {
+    let Some(database) = resolve_filter(gateway, caller, args, options) else {
         return Vec::new();
     };
-    let mut queries = gateway.statistics.queries(wanted.hours.clone(), database);
+    let mut queries = gateway.statistics.queries(args.hours.clone(), database);
     queries.retain(|query| caller.rights(query.database).has(Right::Read));
     // This breaks ties, so that the order does not depend on the hash maps.
     queries.sort_by(|one, other| (&one.text, one.database).cmp(&(&other.text, other.database)));
-    wanted.order.first(wanted.limit, queries, query_group)
+    args.order.first(args.limit, queries, query_group)
 }
 
 fn query_group(query: &Query) -> Value {
-    let figures = &query.figures;
-    let of = |sum: u64| average(sum as f64, figures.count);
+    let stats = &query.stats;
+    let of = |sum: u64| average(sum as f64, stats.count);
     json!({
-        "count": figures.count,
+        "count": stats.count,
         "sum": {
-            "queryDurationMs": milliseconds(figures.duration),
-            "rowsRead": figures.rows_read,
-            "rowsWritten": figures.rows_written,
-            "rowsReturned": figures.rows_returned,
+            "queryDurationMs": milliseconds(stats.duration),
+            "rowsRead": stats.rows_read,
+            "rowsWritten": stats.rows_written,
+            "rowsReturned": stats.rows_returned,
         },
         "avg": {
-            "queryDurationMs": average(milliseconds(figures.duration), figures.count),
-            "rowsRead": of(figures.rows_read),
-            "rowsWritten": of(figures.rows_written),
-            "rowsReturned": of(figures.rows_returned),
+            "queryDurationMs": average(milliseconds(stats.duration), stats.count),
+            "rowsRead": of(stats.rows_read),
+            "rowsWritten": of(stats.rows_written),
+            "rowsReturned": of(stats.rows_returned),
         },
         "dimensions": { "query": &*query.text, "databaseId": query.database },
     })
@@ -560,7 +558,8 @@ mod tests {
             let argument = "$v".repeat(uses);
             let query = format!("{{ viewer {{ accounts {{ a(orderBy: [{argument}]) }} }} }}");
             let body = json!({ "query": query, "variables": { "v": vec![0; length] } });
-            let question = Question::parse(body.to_string().as_bytes()).expect("short enough");
+            let question =
+                GraphqlRequest::parse(body.to_string().as_bytes()).expect("short enough");
             super::fields(&question).map(|fields| fields.len())
         };
         assert_eq!(fields(1, 4000), Ok(1));

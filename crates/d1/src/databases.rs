@@ -30,7 +30,7 @@ use tidemark_router::Access;
 use tidemark_router::forwarder::Effect;
 use tracing::warn;
 
-use super::once::{Asked, once};
+use super::once::{RequestKind, once};
 use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
 
@@ -71,7 +71,7 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
                 .await
                 .map(described)
         };
-        let asked = Asked::Create(&create.name);
+        let asked = RequestKind::Create(&create.name);
         let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         route
             .at_leader(&head, &body.bytes, Effect::Writes, &options, work)
@@ -155,7 +155,7 @@ pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request
                 }
             }
         };
-        let asked = Asked::Delete(&call.database);
+        let asked = RequestKind::Delete(&call.database);
         let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         call.at_leader(Effect::Writes, work).await
     };
@@ -212,7 +212,7 @@ async fn change(
                 .await
                 .map(described)
         };
-        let asked = Asked::Edit(&call.database);
+        let asked = RequestKind::Edit(&call.database);
         let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         call.at_leader(Effect::Writes, work).await
     };
@@ -230,7 +230,7 @@ pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -
             let info = call.info(&options).await?;
             let info = info.ok_or_else(|| caller.missing(&call.database, &options))?;
             Ok(envelope::success(
-                &shown(&Database::from(info), &call.head.uri),
+                &select_fields(&Database::from(info), &call.head.uri),
                 None,
             ))
         };
@@ -264,7 +264,7 @@ fn may_describe(call: &DatabaseCall<'_>) -> bool {
 }
 
 /// A database with the properties that `fields` of the query string names, or all.
-fn shown(database: &impl Serialize, uri: &Uri) -> Value {
+fn select_fields(database: &impl Serialize, uri: &Uri) -> Value {
     let mut whole = serde_json::to_value(database).expect("the API's types are plain data");
     let given = Query::<Vec<(String, String)>>::try_from_uri(uri);
     let given = given.map(|Query(pairs)| pairs).unwrap_or_default();
@@ -321,7 +321,7 @@ pub(crate) async fn list(
             let databases: Vec<_> = found
                 .databases
                 .into_iter()
-                .map(|info| shown(&DatabaseSummary::from(info), &head.uri))
+                .map(|info| select_fields(&DatabaseSummary::from(info), &head.uri))
                 .collect();
             let info = ResultInfo {
                 page,
@@ -371,7 +371,7 @@ async fn list_deleted(
     let wanted = (0..)
         .zip(&all)
         .filter(|(index, _)| index / per_page == page - 1);
-    let databases: Vec<_> = wanted.map(|(_, it)| shown(it, &head.uri)).collect();
+    let databases: Vec<_> = wanted.map(|(_, it)| select_fields(it, &head.uri)).collect();
     let info = ResultInfo {
         page,
         per_page,

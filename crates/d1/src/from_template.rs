@@ -13,7 +13,7 @@ use tidemark_router::forwarder::Effect;
 
 use crate::api::Shared;
 use crate::databases::{check_own_cell, described};
-use crate::once::{Asked, once};
+use crate::once::{RequestKind, once};
 
 /// Creates a database from the template that the body names.
 pub(crate) async fn create(gateway: Shared, request: Request) -> Response {
@@ -31,7 +31,7 @@ pub(crate) async fn create(gateway: Shared, request: Request) -> Response {
             let create = Operation::CreateFrom(from.clone());
             caller.change(create, &options).await.map(described)
         };
-        let asked = Asked::Create(&from.name);
+        let asked = RequestKind::Create(&from.name);
         let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         let route = gateway.route_to(caller, cell);
         route

@@ -13,7 +13,7 @@ use tidemark_protocol::placement::{Destination, MoveAction, MoveReport, MoveStat
 use tidemark_protocol::{Failure, Operation};
 use tidemark_router::forwarder::Effect;
 
-use super::once::{Asked, once};
+use super::once::{RequestKind, once};
 use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
 
@@ -61,8 +61,8 @@ async fn answer(
                 let work = |options| work(RequestOptions { request, ..options });
                 return call.at_leader(Effect::Reads, work).await;
             }
-            MoveAction::Start(_) => Asked::StartMove(&call.database),
-            MoveAction::Cancel => Asked::CancelMove(&call.database),
+            MoveAction::Start(_) => RequestKind::StartMove(&call.database),
+            MoveAction::Cancel => RequestKind::CancelMove(&call.database),
         };
         let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         call.at_leader(Effect::Writes, work).await

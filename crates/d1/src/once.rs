@@ -11,7 +11,7 @@ use super::time_travel::restored;
 
 /// The operation that a request asks for, with the name or UUID of the database.
 #[derive(Clone, Copy)]
-pub(crate) enum Asked<'r> {
+pub(crate) enum RequestKind<'r> {
     /// Create a database or a branch with this name.
     Create(&'r str),
     /// Undelete a database, under this name if the request gives one.
@@ -27,14 +27,14 @@ pub(crate) enum Asked<'r> {
 pub(crate) async fn once<A: From<Response>>(
     caller: &Caller<'_>,
     request: Option<RequestId>,
-    asked: Asked<'_>,
+    asked: RequestKind<'_>,
     work: impl Future<Output = Result<A, Failure>>,
 ) -> Result<A, Failure> {
     let Some(request) = request else {
         return work.await;
     };
     if let Some(first) = caller.first_answer(request).await? {
-        return answer_again(asked, first).map(A::from);
+        return replay(asked, first).map(A::from);
     }
     let failure = match work.await {
         Err(failure) => failure,
@@ -42,32 +42,34 @@ pub(crate) async fn once<A: From<Response>>(
     };
     // Look again: a concurrent attempt may have succeeded, or its answer may have arrived with a moved database.
     match caller.first_answer(request).await {
-        Ok(Some(first)) => answer_again(asked, first).map(A::from),
+        Ok(Some(first)) => replay(asked, first).map(A::from),
         Ok(None) | Err(_) => Err(failure),
     }
 }
 
 /// Replays the stored answer. Fails if the request id was first used for a different request.
-fn answer_again(asked: Asked<'_>, first: FirstAnswer) -> Result<Response, Failure> {
+fn replay(asked: RequestKind<'_>, first: FirstAnswer) -> Result<Response, Failure> {
     let is_meant =
         |database: &str| database == first.name || database.parse().ok() == Some(first.uuid);
     Ok(match (asked, first.outcome) {
-        (Asked::Undelete(None), Outcome::Created(info)) => described(info),
-        (Asked::Create(name) | Asked::Undelete(Some(name)), Outcome::Created(info))
-        | (Asked::Edit(name), Outcome::Edited(info))
+        (RequestKind::Undelete(None), Outcome::Created(info)) => described(info),
+        (RequestKind::Create(name) | RequestKind::Undelete(Some(name)), Outcome::Created(info))
+        | (RequestKind::Edit(name), Outcome::Edited(info))
             if is_meant(name) =>
         {
             described(info)
         }
-        (Asked::Delete(name), Outcome::Deleted) if is_meant(name) => deleted(false),
-        (Asked::Delete(name), Outcome::DeletedWithoutHistory) if is_meant(name) => deleted(true),
-        (Asked::StartMove(name), Outcome::MoveStarted(status))
-        | (Asked::CancelMove(name), Outcome::MoveCancelled(status))
+        (RequestKind::Delete(name), Outcome::Deleted) if is_meant(name) => deleted(false),
+        (RequestKind::Delete(name), Outcome::DeletedWithoutHistory) if is_meant(name) => {
+            deleted(true)
+        }
+        (RequestKind::StartMove(name), Outcome::MoveStarted(status))
+        | (RequestKind::CancelMove(name), Outcome::MoveCancelled(status))
             if is_meant(name) =>
         {
             envelope::success(&status, None)
         }
-        (Asked::Restore(name), Outcome::AlreadyRestored(state)) if is_meant(name) => {
+        (RequestKind::Restore(name), Outcome::AlreadyRestored(state)) if is_meant(name) => {
             restored(Restored {
                 past: state,
                 bookmark: state,

@@ -44,7 +44,7 @@ const PATHS: [&str; 7] = [
     "/v2/organizations",
 ];
 /// The headers that are copied to the internal requests.
-const PASSED: [HeaderName; 5] = [
+const COPIED_HEADERS: [HeaderName; 5] = [
     AUTHORIZATION,
     HOST,
     ORIGIN,
@@ -229,14 +229,14 @@ impl Call<'_> {
     }
 
     /// Sends a request to one of this node's own routes, and returns its result.
-    async fn ask<T: DeserializeOwned>(
+    async fn send<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         body: &Value,
     ) -> Result<T, Failure> {
         let mut request = Request::builder().method(method).uri(path);
-        for name in PASSED {
+        for name in COPIED_HEADERS {
             if let Some(value) = self.head.headers.get(&name) {
                 request = request.header(name, value);
             }

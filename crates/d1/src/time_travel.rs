@@ -12,7 +12,7 @@ use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::{self, DatabasePath};
 use tidemark_gateway::metrics::Route;
-use tidemark_gateway::sql_request::{Probed, probe};
+use tidemark_gateway::sql_request::{ProbeOutcome, probe};
 use tidemark_protocol::d1::{BranchBody, UndeleteBody, invalid_property, malformed};
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery, Moment, Preview, Restored};
 use tidemark_protocol::placement::CellId;
@@ -23,7 +23,7 @@ use tidemark_router::forwarder::Effect;
 use tidemark_router::{Access, Attempt};
 
 use super::databases::{described, flag, number};
-use super::once::{Asked, once};
+use super::once::{RequestKind, once};
 use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
 
@@ -41,13 +41,13 @@ struct Parameters {
 }
 
 #[derive(Serialize)]
-struct Named {
+struct BookmarkBody {
     bookmark: String,
 }
 
 /// The response to a restore, with D1's fields.
 #[derive(Serialize)]
-struct Done {
+struct RestoreResult {
     bookmark: String,
     previous_bookmark: String,
     message: String,
@@ -59,7 +59,7 @@ pub(crate) async fn bookmark(gateway: Shared, path: DatabasePath, request: Reque
     let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
         let database = paths::database(path)?;
-        let asked = asked(&head.uri)?;
+        let asked = query_params(&head.uri)?;
         let bookmark = asked.bookmark.filter(|_| asked.timestamp.is_none());
         match past_state(bookmark, asked.timestamp)? {
             None => present(&gateway, caller, &head, &database).await,
@@ -82,8 +82,8 @@ async fn present(
     let body = Bytes::new();
     let effect = Effect::Reads;
     match probe(gateway, caller, head, &body, database, effect, &options).await? {
-        Probed::Forwarded(response) => Ok(response),
-        Probed::Here(_, bookmark) => Ok(named(&bookmark)),
+        ProbeOutcome::Forwarded(response) => Ok(response),
+        ProbeOutcome::Here(_, bookmark) => Ok(named(&bookmark)),
     }
 }
 
@@ -108,7 +108,7 @@ async fn past(
 
 fn named(bookmark: &Bookmark) -> Response {
     let bookmark = bookmark.to_string();
-    envelope::success(&Named { bookmark }, None)
+    envelope::success(&BookmarkBody { bookmark }, None)
 }
 
 /// Lists the transactions of a database, newest first.
@@ -117,7 +117,7 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
     let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
         let call = DatabaseCall::read_long(&gateway, caller, path, &head, body).await?;
-        let asked = asked(&head.uri)?;
+        let asked = query_params(&head.uri)?;
         let limit = asked.limit.as_deref();
         let limit = number("limit", limit, HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX)?;
         let query = HistoryQuery {
@@ -156,7 +156,7 @@ async fn restore_with(
     let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
         let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
-        let mut asked = asked(&head.uri)?;
+        let mut asked = query_params(&head.uri)?;
         let invalid = |text: &str| Err(invalid_property("if_bookmark", text));
         let if_newest = match (asked.if_bookmark.take(), has_condition) {
             (Some(text), true) => Some(
@@ -167,13 +167,13 @@ async fn restore_with(
             (Some(_), false) => return invalid("send this request to time_travel/restore_if"),
             (None, true) => return invalid("Required"),
         };
-        let to = wanted(asked)?;
+        let to = restore_target(asked)?;
         let call = &call;
         let work = |options| async move {
             let restore = Operation::Restore(call.resolved(&options)?, to, if_newest);
             caller.change(restore, &options).await.map(restored)
         };
-        let asked = Asked::Restore(&call.database);
+        let asked = RequestKind::Restore(&call.database);
         let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         call.at_leader(Effect::Writes, work).await
     };
@@ -189,7 +189,7 @@ pub(super) fn restored(restored: Restored) -> Response {
             "The database was restored to bookmark {past}. To undo this, restore bookmark {previous}."
         )
     };
-    let done = Done {
+    let done = RestoreResult {
         bookmark: restored.bookmark.to_string(),
         previous_bookmark: previous.to_string(),
         message,
@@ -199,7 +199,7 @@ pub(super) fn restored(restored: Restored) -> Response {
 
 /// What a restore would change, by type and name.
 #[derive(Serialize)]
-struct Previewed {
+struct PreviewResult {
     bookmark: String,
     present_bookmark: String,
     differences: Vec<Difference>,
@@ -211,12 +211,12 @@ pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Reques
     let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
         let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
-        let to = wanted(asked(&head.uri)?)?;
+        let to = restore_target(query_params(&head.uri)?)?;
         let call = &call;
         call.at_leader(Effect::Reads, |options| async move {
             let preview = Operation::Preview(call.resolved(&options)?, to);
             let preview: Preview = caller.ask(preview, &options).await?;
-            let previewed = Previewed {
+            let previewed = PreviewResult {
                 bookmark: preview.past.to_string(),
                 present_bookmark: preview.present.to_string(),
                 differences: preview.differences,
@@ -241,7 +241,7 @@ pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Reque
             false => gateway.route_to(caller, CellId::HOME),
         };
         let former_name = Some(&call.database).filter(|it| it.parse::<DatabaseId>().is_err());
-        let asked = Asked::Undelete(new_name.as_ref().or(former_name).map(String::as_str));
+        let asked = RequestKind::Undelete(new_name.as_ref().or(former_name).map(String::as_str));
         let work = |options: RequestOptions| {
             let work = undelete_here(&call, new_name.clone(), options);
             once(caller, options.request, asked, work)
@@ -301,14 +301,14 @@ async fn undelete_here(
     let undeleted = undelete.await;
     let is_unknown = |it: &Failure| it.kind == FailureKind::NoDatabase;
     if directory.has_cells() && undeleted.as_ref().is_err_and(is_unknown) {
-        check_home_has_heard(call, database, &options).await?;
+        check_home_is_current(call, database, &options).await?;
     }
     Ok(described(undeleted?).into())
 }
 
 /// Fails if a database that this cell cannot undelete may have been deleted in another cell. The home cell is notified of moves and
 /// deletions asynchronously, so its registry may be stale or change at any time.
-async fn check_home_has_heard(
+async fn check_home_is_current(
     call: &DatabaseCall<'_>,
     database: Option<DatabaseId>,
     options: &RequestOptions,
@@ -344,14 +344,19 @@ pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request
             caller.change(branch, &options).await.map(described)
         };
         let work = |options: RequestOptions| {
-            once(caller, options.request, Asked::Create(name), work(options))
+            once(
+                caller,
+                options.request,
+                RequestKind::Create(name),
+                work(options),
+            )
         };
         call.at_leader(Effect::Writes, work).await
     };
     gateway.answer(caller, &head, work).await
 }
 
-fn asked(uri: &Uri) -> Result<Parameters, Failure> {
+fn query_params(uri: &Uri) -> Result<Parameters, Failure> {
     let query = Query::<Parameters>::try_from_uri(uri);
     query
         .map(|Query(asked)| asked)
@@ -359,7 +364,7 @@ fn asked(uri: &Uri) -> Result<Parameters, Failure> {
 }
 
 /// Returns the state to restore. The request must name exactly one.
-fn wanted(asked: Parameters) -> Result<Moment, Failure> {
+fn restore_target(asked: Parameters) -> Result<Moment, Failure> {
     past_state(asked.bookmark, asked.timestamp)?.ok_or_else(|| {
         let reason = "a restore takes one of them, neither given";
         invalid_property("bookmark, timestamp", reason)

@@ -16,7 +16,7 @@ pub struct Names {
 }
 
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) cell: CellId,
     pub(crate) names: Option<Box<Names>>,
 }
@@ -25,12 +25,12 @@ pub(crate) struct Place {
 /// one is evicted.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
-    young: HashMap<Box<str>, Place>,
-    old: HashMap<Box<str>, Place>,
+    young: HashMap<Box<str>, Location>,
+    old: HashMap<Box<str>, Location>,
 }
 
 impl Cache {
-    pub(crate) fn get(&mut self, key: &str) -> Option<&mut Place> {
+    pub(crate) fn get(&mut self, key: &str) -> Option<&mut Location> {
         if let Some((key, place)) = self.old.remove_entry(key) {
             self.insert(key, place);
         }
@@ -42,7 +42,7 @@ impl Cache {
         let names = names.map(Box::new);
         match self.get(key) {
             Some(place) => (place.cell, place.names) = (cell, names.or(place.names.take())),
-            None => self.insert(key.into(), Place { cell, names }),
+            None => self.insert(key.into(), Location { cell, names }),
         }
     }
 
@@ -51,7 +51,7 @@ impl Cache {
         self.old.remove(key);
     }
 
-    fn insert(&mut self, key: Box<str>, place: Place) {
+    fn insert(&mut self, key: Box<str>, place: Location) {
         if self.young.len() >= GENERATION_MAX {
             self.old = std::mem::take(&mut self.young);
         }

@@ -50,7 +50,7 @@ struct Hints {
     /// The URL of the presumed leader, which gets the next request.
     leader: Option<String>,
     seeds: Vec<String>,
-    missed: Option<probe::Missed>,
+    leaderless: Option<probe::Leaderless>,
     /// When the last probe ended. A running probe holds the lock.
     probed: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
@@ -134,7 +134,7 @@ impl Directory {
     pub fn note_leader(&self, cell: CellId, url: String) {
         let mut hints = self.hints.lock();
         let hints = hints.entry(cell).or_default();
-        (hints.leader, hints.missed) = (Some(url), None);
+        (hints.leader, hints.leaderless) = (Some(url), None);
     }
 
     /// Returns the voter that most likely leads a cell.
@@ -162,7 +162,7 @@ impl Directory {
     }
 
     /// Stops treating `url` as the cell's leader. Switches to the leader named in `answer`, or else to the next voter.
-    pub fn pass_over(&self, cell: CellId, url: &str, answer: Option<&HeaderMap>) {
+    pub fn skip_voter(&self, cell: CellId, url: &str, answer: Option<&HeaderMap>) {
         let named = answer.and_then(|answer| self.named_leader(cell, answer));
         let urls = self.urls(cell);
         let next = urls.iter().skip_while(|it| *it != url).nth(1);
@@ -231,7 +231,7 @@ impl Directory {
                 biased;
                 sent = sent => sent,
                 // Retry if the leader changes, except in the long poll for settings, which is slow by design.
-                () = Box::pin(self.replaced(cell, &url)), if !path.starts_with(SETTINGS_PATH) => continue,
+                () = Box::pin(self.leader_changed(cell, &url)), if !path.starts_with(SETTINGS_PATH) => continue,
             };
             match sent {
                 Ok(Ok(answer)) if answer.status().is_success() => {
@@ -239,16 +239,16 @@ impl Directory {
                     return Ok(answer);
                 }
                 Ok(Ok(answer)) if is_not_leader(&answer) => {
-                    self.pass_over(cell, &url, Some(answer.headers()));
+                    self.skip_voter(cell, &url, Some(answer.headers()));
                     reason = format!("{url} does not lead it");
                 }
                 Ok(Ok(answer)) => return Err(failure_of(cell, &url, answer, deadline).await),
                 Ok(Err(error)) => {
-                    self.pass_over(cell, &url, None);
+                    self.skip_voter(cell, &url, None);
                     reason = format!("{url}: {error}");
                 }
                 Err(_) => {
-                    self.pass_over(cell, &url, None);
+                    self.skip_voter(cell, &url, None);
                     reason = format!("{url} did not answer in time");
                     break;
                 }
@@ -263,10 +263,10 @@ impl Directory {
         &self,
         cell: CellId,
         path: &str,
-        question: &(impl Serialize + Sync),
+        payload: &(impl Serialize + Sync),
         deadline: Deadline,
     ) -> Result<A, Failure> {
-        let body = to_json(question)?.into();
+        let body = to_json(payload)?.into();
         let answer = self.send(cell, Method::POST, path, body, deadline).await?;
         read_json(cell, answer, deadline).await
     }

@@ -18,7 +18,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"TMENC\0\0\x01";
 /// The size of one of the header's two identical copies. With two, a flipped bit does not lose the whole file.
 const COPY: usize = HEADER / 2;
 /// The sector number used to compute the header's key check value. No file is long enough to reach it.
-const PROOF_SECTOR: u64 = u64::MAX;
+const KEY_CHECK_SECTOR: u64 = u64::MAX;
 
 /// Makes the tweaks of one file differ from those of all others. It is not secret.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,14 +77,14 @@ impl Cipher {
     }
 
     /// Returns the key check value: a block that only this key produces for `nonce`.
-    pub(crate) fn proof(&self, nonce: Nonce) -> [u8; BLOCK] {
+    pub(crate) fn key_check(&self, nonce: Nonce) -> [u8; BLOCK] {
         let mut proof = [0; BLOCK];
-        self.encrypt(nonce, PROOF_SECTOR, &mut proof);
+        self.encrypt(nonce, KEY_CHECK_SECTOR, &mut proof);
         proof
     }
 
     pub(crate) fn header(&self, nonce: Nonce) -> [u8; HEADER] {
-        let mut fields = [&MAGIC[..], &nonce.0.to_le_bytes(), &self.proof(nonce)].concat();
+        let mut fields = [&MAGIC[..], &nonce.0.to_le_bytes(), &self.key_check(nonce)].concat();
         fields.extend(crc32fast::hash(&fields).to_le_bytes());
         let mut header = [0; HEADER];
         for copy in header.chunks_mut(COPY) {
@@ -98,7 +98,7 @@ impl Cipher {
         header.chunks(COPY).find_map(|copy| {
             let (nonce, rest) = copy.strip_prefix(&MAGIC)?.split_first_chunk()?;
             let nonce = Nonce(u128::from_le_bytes(*nonce));
-            rest.starts_with(&self.proof(nonce)).then_some(nonce)
+            rest.starts_with(&self.key_check(nonce)).then_some(nonce)
         })
     }
 }

@@ -24,7 +24,7 @@ const SAMPLE: usize = 16;
 #[derive(derive_more::Debug)]
 #[debug("EncryptedDisk")]
 pub struct EncryptedDisk {
-    below: Arc<dyn Disk>,
+    inner: Arc<dyn Disk>,
     cipher: Arc<Cipher>,
     open: Mutex<OpenFiles>,
 }
@@ -42,7 +42,7 @@ impl EncryptedDisk {
     /// Returns the same path on a new disk, which encrypts with this key.
     pub fn over(path: &DiskPath, key: &DataKey) -> DiskPath {
         let disk = Self {
-            below: Arc::clone(path.disk()),
+            inner: Arc::clone(path.disk()),
             cipher: Arc::new(Cipher::new(key)),
             open: Mutex::new(OpenFiles {
                 shared: HashMap::new(),
@@ -55,11 +55,11 @@ impl EncryptedDisk {
 
     /// Wraps an open file so that it is encrypted. Returns `None` for a directory.
     fn encrypting(&self, file: &Arc<dyn OpenFile>) -> io::Result<Option<EncryptedFile>> {
-        let seen = file.system_file().metadata()?;
-        if !seen.is_file() {
+        let stat = file.system_file().metadata()?;
+        if !stat.is_file() {
             return Ok(None);
         }
-        let shared = self.open.lock().share((seen.dev(), seen.ino()));
+        let shared = self.open.lock().share((stat.dev(), stat.ino()));
         let cipher = Arc::clone(&self.cipher);
         Ok(Some(EncryptedFile::new(shared, cipher, Arc::clone(file))))
     }
@@ -115,24 +115,24 @@ pub fn find_encrypted_file(folder: &DiskPath) -> Option<DiskPath> {
 impl Disk for EncryptedDisk {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
         if stays_plain(path) {
-            return self.below.open(path, mode);
+            return self.inner.open(path, mode);
         }
         // No append mode: an append rewrites the last block. No truncation: a crash could pair a new header with old content.
-        let below = Mode {
+        let inner = Mode {
             appends: false,
             truncates: false,
             ..mode
         };
-        let below = self.below.open(path, below)?;
-        let Some(file) = self.encrypting(&below)? else {
-            return Ok(below);
+        let inner = self.inner.open(path, inner)?;
+        let Some(file) = self.encrypting(&inner)? else {
+            return Ok(inner);
         };
-        let is_of_copy = path
+        let is_database_file = path
             .ancestors()
             .nth(2)
             .is_some_and(|it| it.ends_with(DATABASES));
-        match (file.is_foreign(is_of_copy)?, mode.truncates) {
-            (true, true) => below.set_len(0)?,
+        match (file.is_foreign(is_database_file)?, mode.truncates) {
+            (true, true) => inner.set_len(0)?,
             (true, false) => {
                 let text = format!(
                     "'{}' is not encrypted with its directory's key. If a plain file was put there, set `encrypted` to \"partly\" \
@@ -148,67 +148,67 @@ impl Disk for EncryptedDisk {
     }
 
     fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        let file = self.encrypting(&self.below.temporary_file(directory)?)?;
+        let file = self.encrypting(&self.inner.temporary_file(directory)?)?;
         Ok(Arc::new(file.ok_or(io::ErrorKind::IsADirectory)?))
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        let mut seen = self.below.metadata(path)?;
-        if seen.is_file && !stays_plain(path) {
-            seen.size = content_size(seen.size);
+        let mut stat = self.inner.metadata(path)?;
+        if stat.is_file && !stays_plain(path) {
+            stat.size = content_size(stat.size);
         }
-        Ok(seen)
+        Ok(stat)
     }
 
     fn temporary_dir(&self, directory: &Path, prefix: &str) -> io::Result<PathBuf> {
-        self.below.temporary_dir(directory, prefix)
+        self.inner.temporary_dir(directory, prefix)
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        self.below.list(directory)
+        self.inner.list(directory)
     }
 
     fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
-        self.below.canonicalize(path)
+        self.inner.canonicalize(path)
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        self.below.create_dir(path)
+        self.inner.create_dir(path)
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.below.create_dir_all(path)
+        self.inner.create_dir_all(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.below.rename(from, to)
+        self.inner.rename(from, to)
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.below.hard_link(from, to)
+        self.inner.hard_link(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.below.remove_file(path)
+        self.inner.remove_file(path)
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        self.below.remove_dir(path)
+        self.inner.remove_dir(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.below.remove_dir_all(path)
+        self.inner.remove_dir_all(path)
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        self.below.space(path)
+        self.inner.space(path)
     }
 
     fn try_sync_file_system(&self, path: &Path) -> io::Result<bool> {
-        self.below.try_sync_file_system(path)
+        self.inner.try_sync_file_system(path)
     }
 
     fn slow(self: Arc<Self>) -> Option<Arc<dyn SlowDisk>> {
-        Arc::clone(&self.below).slow()
+        Arc::clone(&self.inner).slow()
     }
 }

@@ -6,7 +6,7 @@
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 
-use tidemark_host::data_directory::{SPOOL, is_own};
+use tidemark_host::data_directory::{SPOOL, is_node_file};
 use tidemark_host::{DiskFile, DiskPath};
 
 use crate::disk::{has_header, stays_plain};
@@ -23,7 +23,7 @@ pub enum InPlaceError {
     )]
     Link { path: DiskPath },
     #[error("that needs {needed} bytes of free disk, and there are {free}")]
-    Room { needed: u64, free: u64 },
+    NoSpace { needed: u64, free: u64 },
     #[error("cannot read or write '{path}'")]
     Io { path: DiskPath, source: io::Error },
 }
@@ -43,7 +43,7 @@ const KEY_FILE_BYTES_MAX: u64 = 4000;
 /// The suffix of a copy that is being written.
 const UNFINISHED: &str = ".encrypting";
 
-fn at(path: &DiskPath) -> impl FnOnce(io::Error) -> InPlaceError {
+fn io_error_at(path: &DiskPath) -> impl FnOnce(io::Error) -> InPlaceError {
     let path = path.clone();
     |source| InPlaceError::Io { path, source }
 }
@@ -63,47 +63,49 @@ impl PlainFiles {
         found.add_folder(root, Some(""))?;
         // A header and the padding may each take a block of the file system.
         let needed = found.largest + 2 * OVERHEAD * found.files.len() as u64;
-        match root.space().map_err(at(root))?.free {
-            free if free < needed => Err(InPlaceError::Room { needed, free }),
+        match root.space().map_err(io_error_at(root))?.free {
+            free if free < needed => Err(InPlaceError::NoSpace { needed, free }),
             _ => Ok(found),
         }
     }
 
-    /// Adds a folder recursively. `checked` is its name for [`is_own`], or `None` for the deeper folders of a database or cell.
+    /// Adds a folder recursively. `checked` is its name for [`is_node_file`], or `None` for the deeper folders of a database or cell.
     fn add_folder(&mut self, folder: &DiskPath, checked: Option<&str>) -> Result<(), InPlaceError> {
         self.folders.push(folder.clone());
-        let real = folder.canonicalize().map_err(at(folder))?;
-        for path in folder.list().map_err(at(folder))? {
+        let real = folder.canonicalize().map_err(io_error_at(folder))?;
+        for path in folder.list().map_err(io_error_at(folder))? {
             let (name, is_top) = (path.name(), checked == Some(""));
             // Skip the spool: every start empties it, and only its files begin with client-chosen bytes.
             if name.starts_with('.') || name == "lost+found" || is_top && name == SPOOL {
                 continue;
             }
-            if checked.is_some_and(|folder| !is_own(folder, name.trim_end_matches(UNFINISHED))) {
+            if checked
+                .is_some_and(|folder| !is_node_file(folder, name.trim_end_matches(UNFINISHED)))
+            {
                 return Err(InPlaceError::Foreign { path });
             }
-            let seen = path.metadata().map_err(at(&path))?;
-            if seen.is_dir {
+            let stat = path.metadata().map_err(io_error_at(&path))?;
+            if stat.is_dir {
                 self.add_folder(&path, is_top.then_some(name))?;
             } else if name.ends_with(UNFINISHED) {
-                path.remove_file().map_err(at(&path))?;
-            } else if seen.is_file
-                && seen.size > 0
+                path.remove_file().map_err(io_error_at(&path))?;
+            } else if stat.is_file
+                && stat.size > 0
                 && !stays_plain(&path)
-                && !has_header(&path).map_err(at(&path))?
+                && !has_header(&path).map_err(io_error_at(&path))?
             {
-                if path.canonicalize().map_err(at(&path))? != real.join(name) {
+                if path.canonicalize().map_err(io_error_at(&path))? != real.join(name) {
                     return Err(InPlaceError::Link { path });
                 }
-                if seen.size <= KEY_FILE_BYTES_MAX
+                if stat.size <= KEY_FILE_BYTES_MAX
                     && path
                         .read_to_string()
                         .is_ok_and(|it| parse_keys(&it).is_ok())
                 {
                     return Err(InPlaceError::Foreign { path });
                 }
-                self.bytes += seen.size;
-                self.largest = self.largest.max(seen.size);
+                self.bytes += stat.size;
+                self.largest = self.largest.max(stat.size);
                 self.files.push(path);
             }
         }
@@ -118,39 +120,41 @@ impl PlainFiles {
         self.files.len()
     }
 
-    /// Durably encrypts the files through the disk of `encrypted`. Calls `goes_on` before each file, and stops and returns `false` if
+    /// Durably encrypts the files through the disk of `encrypted`. Calls `should_continue` before each file, and stops and returns `false` if
     /// the callback does.
     pub fn encrypt(
         self,
         encrypted: &DiskPath,
-        mut goes_on: impl FnMut() -> bool,
+        mut should_continue: impl FnMut() -> bool,
     ) -> Result<bool, InPlaceError> {
         for path in &self.files {
-            if !goes_on() {
+            if !should_continue() {
                 return Ok(false);
             }
             let copy = encrypted.with_path(path);
             let copy = copy.with_file_name(format!("{}{UNFINISHED}", path.name()));
             let copied = copy_durably(path, &copy);
             let copied = copied.inspect_err(|_| _ = copy.remove_file());
-            copied.and_then(|()| copy.rename(path)).map_err(at(path))?;
+            copied
+                .and_then(|()| copy.rename(path))
+                .map_err(io_error_at(path))?;
         }
-        let sync = |folder: &DiskPath| folder.sync().map_err(at(folder));
+        let sync = |folder: &DiskPath| folder.sync().map_err(io_error_at(folder));
         self.folders.iter().try_for_each(sync).map(|()| true)
     }
 }
 
 fn copy_durably(from: &DiskPath, to: &DiskPath) -> io::Result<()> {
     let copy = from.copy(to)?;
-    copy_rights(&from.open()?, &copy)?;
+    copy_permissions(&from.open()?, &copy)?;
     copy.sync_all()
 }
 
 /// Gives a file the permissions and the owner of another, as far as this process and the file system can.
-pub fn copy_rights(from: &DiskFile, to: &DiskFile) -> io::Result<()> {
-    let seen = from.system_file().metadata()?;
-    let _ = fchown(to.system_file(), Some(seen.uid()), Some(seen.gid()));
-    let _ = to.system_file().set_permissions(seen.permissions());
+pub fn copy_permissions(from: &DiskFile, to: &DiskFile) -> io::Result<()> {
+    let stat = from.system_file().metadata()?;
+    let _ = fchown(to.system_file(), Some(stat.uid()), Some(stat.gid()));
+    let _ = to.system_file().set_permissions(stat.permissions());
     Ok(())
 }
 

@@ -10,5 +10,5 @@ mod in_place;
 mod keys;
 
 pub use disk::{EncryptedDisk, find_encrypted_file};
-pub use in_place::{InPlaceError, PlainFiles, copy_rights};
+pub use in_place::{InPlaceError, PlainFiles, copy_permissions};
 pub use keys::{DataKey, NodeKeys, UnwrapError, WrappedKey, parse_keys};

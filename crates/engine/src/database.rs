@@ -20,7 +20,7 @@ use crate::read::branch_view::{BranchView, StatePages};
 use crate::read::read_queue::{ReadPermit, ReadQueue};
 use crate::read::readers::{Reader, Readers};
 use crate::read::snapshot::Snapshot;
-use crate::read::turns::Turns;
+use crate::read::time_slices::Turns;
 use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts};
 use crate::state::shared::Shared;
@@ -153,7 +153,7 @@ impl Database {
         let (ran, ended) = read_on(&mut reader, shared, permit, statements, control, sink);
         // A statement that read no page has the same result at any position.
         let position = reader.position().unwrap_or(position);
-        if ended.is_err() || reader.sql.has_other_like() || matches!(ran, Err(RunError::Storage(_)))
+        if ended.is_err() || reader.sql.like_replaced() || matches!(ran, Err(RunError::Storage(_)))
         {
             reader.close();
         }
@@ -180,12 +180,12 @@ impl Database {
     pub fn table_count(&self) -> Result<u64, ReadError> {
         const COUNT: &str = "SELECT count(*) FROM sqlite_schema \
                              WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
-        const PATIENCE: Duration = Duration::from_secs(5);
+        const TIMEOUT: Duration = Duration::from_secs(5);
         let statement = without_params(COUNT);
         let mut count = OneInteger::default();
         self.read(
             &[statement],
-            &Control::until(Instant::now() + PATIENCE),
+            &Control::until(Instant::now() + TIMEOUT),
             &mut count,
         )?;
         Ok(u64::try_from(count.0).unwrap_or(0))

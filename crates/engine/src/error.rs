@@ -97,7 +97,7 @@ impl From<SqlError> for Failure {
 impl SqlError {
     /// Whether SQLite's code indicates a corrupt or unreadable file. A corrupt virtual table does not count, because statements alone
     /// can make its content inconsistent.
-    pub fn blames_the_file(&self) -> bool {
+    pub fn is_file_error(&self) -> bool {
         self.code != "SQLITE_CORRUPT_VTAB"
             && ["SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_IOERR"]
                 .iter()

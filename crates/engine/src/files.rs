@@ -15,7 +15,7 @@ pub(crate) mod wal_index;
 
 use std::{io, thread};
 
-use tidemark_host::{DiskFile, DiskPath, if_there};
+use tidemark_host::{DiskFile, DiskPath, if_exists};
 
 use crate::error::EngineError;
 
@@ -65,7 +65,7 @@ pub(crate) fn sync_directory(directory: &DiskPath) -> Result<(), EngineError> {
 
 /// Removes a file if it is there.
 pub(crate) fn remove(path: &DiskPath) -> Result<(), EngineError> {
-    if_there(path.remove_file()).map_err(at("remove", path))?;
+    if_exists(path.remove_file()).map_err(at("remove", path))?;
     Ok(())
 }
 
@@ -76,19 +76,19 @@ pub(crate) fn remove_side_files(directory: &DiskPath) -> Result<(), EngineError>
         let file = path.open();
         remove(&path)?;
         if let Ok(file) = file {
-            close_apart(file);
+            close_in_background(file);
         }
     }
     sync_directory(directory)
 }
 
 /// Closes an unlinked file on another thread. Closing frees its blocks, which takes seconds if the file system discards (trims) each one.
-pub(crate) fn close_apart(file: DiskFile) {
-    apart(move || drop(file));
+pub(crate) fn close_in_background(file: DiskFile) {
+    in_background(move || drop(file));
 }
 
 /// Runs `work` on a new thread. If none can be spawned, `work` is dropped here without running.
-pub(crate) fn apart(work: impl FnOnce() + Send + 'static) {
+pub(crate) fn in_background(work: impl FnOnce() + Send + 'static) {
     let _ = thread::Builder::new().spawn(work);
 }
 
@@ -110,7 +110,7 @@ pub fn mark_damaged(directory: &DiskPath, reason: &str) -> Result<(), EngineErro
     replace(directory, DAMAGED, reason.as_bytes())?;
     for name in [MAIN, WAL, POSITIONS] {
         let from = directory.join(name);
-        if_there(from.rename(&set_aside(directory, name))).map_err(at("set aside", &from))?;
+        if_exists(from.rename(&set_aside(directory, name))).map_err(at("set aside", &from))?;
     }
     remove_side_files(directory)
 }
@@ -118,7 +118,7 @@ pub fn mark_damaged(directory: &DiskPath, reason: &str) -> Result<(), EngineErro
 /// Removes the damage marker and the files that were set aside, once a complete copy has replaced them.
 pub(crate) fn unmark(directory: &DiskPath) -> Result<(), EngineError> {
     // The marker is removed last, so without it there is nothing to remove.
-    if !is_marked(directory) {
+    if !is_marked_damaged(directory) {
         return Ok(());
     }
     for name in [MAIN, WAL, POSITIONS] {
@@ -133,7 +133,7 @@ pub(crate) fn set_aside(directory: &DiskPath, name: &str) -> DiskPath {
 }
 
 /// Whether the database in `directory` is marked as damaged.
-pub fn is_marked(directory: &DiskPath) -> bool {
+pub fn is_marked_damaged(directory: &DiskPath) -> bool {
     directory.join(DAMAGED).exists()
 }
 

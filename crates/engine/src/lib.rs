@@ -53,25 +53,25 @@ pub use files::open_directory::is_open;
 pub use files::spill::Spill;
 pub use files::sql_file::{SqlFile, SqlFileError};
 pub use files::stored_position::claimed_position;
-pub use files::{is_marked, mark_damaged};
+pub use files::{is_marked_damaged, mark_damaged};
 pub use images::file_assembly::{
-    AssemblyError, Image, ImageReceiver, OldPages, PageError, PageSource, Received, SavedPages,
+    AssemblyError, Image, ImageReceiver, OldPages, PageError, PageSource, ReceivedImage, SavedPages,
 };
 pub use images::rebuild::{Prepared, Rebuild};
 pub use open_database::OpenDatabase;
 pub use options::{Limits, Options, SMALL_BYTES_MAX};
-pub use owner::copier::{Copied, Copier};
+pub use owner::copier::{Copier, CopyResult};
 pub use owner::{Admission, CheckpointMode, CheckpointReport, Growth, Owner};
 pub use read::branch_view::StatePages;
-pub use read::pinned_read::Pinned;
+pub use read::pinned_read::PinnedRead;
 pub use read::read_queue::ReadPermit;
 pub use read::snapshot::Snapshot;
-pub use read::view::{Tracked, View};
-pub use sql::cache_metrics::{CacheFigures, cache_figures};
+pub use read::view::{TrackedRead, View};
+pub use sql::cache_metrics::{CacheStats, cache_stats};
 pub use sql::regexp::pattern::Patterns;
 pub use sql::run_control::{Control, Stamp};
 pub use state::idle::{IdleRule, close_idle_connections};
-pub use state::listeners::{Batch, Listener, Listeners, Listening};
+pub use state::listeners::{Batch, Listener, ListenerGuard, Listeners};
 pub use tools::export::{FileError, SqliteFile};
 pub use tools::inspect::{Depth, Inspection, Stored, inspect};
 pub use tools::layout::table_layout;

@@ -69,7 +69,7 @@ use self::backfill::BackfillState;
 pub use self::checkpoint::{CheckpointMode, CheckpointReport};
 use self::connection::OwnerConnection;
 use self::interactive::Interactive;
-use self::open::{Hashed, find_hashes, identify};
+use self::open::{HashOutcome, find_hashes, identify};
 use self::script::{Input, Script};
 use crate::error::{EngineError, ExecuteError, OpenError};
 use crate::ffi::{Code, InnerWal, VirtualWal, WalKey};
@@ -79,14 +79,14 @@ use crate::files::positions_journal::Journal;
 use crate::files::sql_file::SqlFile;
 use crate::files::{self, at};
 use crate::owner::overlay::Overlay;
-use crate::read::turns::Turns;
+use crate::read::time_slices::Turns;
 use crate::sql::run_control::{Control, Stamp};
-use crate::sql::{Access, Ran, RunError, RunOptions, Texts};
+use crate::sql::{Access, RunError, RunOptions, RunOutcome, Texts};
 use crate::state::known_hashes::Version;
 use crate::state::shared::Shared;
 
 /// Obsolete hashes of the uncommitted state are pruned only once it has more than this many entries.
-const TIP_PAGES_SWEPT: usize = 4096;
+const TIP_SWEEP_MIN: usize = 4096;
 /// The estimated memory of a small open database, including the node's bookkeeping but not the connections.
 const OPEN_BYTES: usize = 16 << 10;
 /// The estimated memory per WAL frame: its entries in the WAL index, the snapshot list and the old page hashes.
@@ -172,8 +172,8 @@ impl Owner {
             hashed.map_err(|code| failed("hash pages", code.name().to_owned(), code))?
         };
         let (hashes, key, stored) = match hashed {
-            Hashed::All(hashes, key, stored) => (hashes, key, stored),
-            Hashed::Absent { pages, present } => {
+            HashOutcome::All(hashes, key, stored) => (hashes, key, stored),
+            HashOutcome::Absent { pages, present } => {
                 return Err(OpenError::NotADatabase {
                     path: main,
                     reason: format!(
@@ -183,7 +183,7 @@ impl Owner {
             }
         };
         let (journal, identified) = identify(&shared, &hashes)?;
-        let is_marked = files::is_marked(&shared.path);
+        let is_marked = files::is_marked_damaged(&shared.path);
         let acknowledged = identified.filter(|_| !is_marked);
         let hash_file = match stored {
             Some(file) => file,
@@ -199,7 +199,7 @@ impl Owner {
         shared.known.begin(hashes);
         wal.lock()
             .expect("nobody else has this lock yet")
-            .compare_with(Arc::clone(&shared.known));
+            .verify_with(Arc::clone(&shared.known));
         shared.record(key, acknowledged, pages);
         let pool = options.budget.open_database_bytes.clone();
         let mut owner = Self {
@@ -209,7 +209,7 @@ impl Owner {
             journal,
             hash_file,
             tip,
-            tip_pages_next_sweep: TIP_PAGES_SWEPT,
+            tip_pages_next_sweep: TIP_SWEEP_MIN,
             changes: VecDeque::new(),
             acknowledged,
             wal_key: key,
@@ -224,13 +224,13 @@ impl Owner {
             shared,
             _not_sync: PhantomData,
         };
-        owner.note_memory();
+        owner.update_memory();
         owner.use_connection(connection);
-        owner.disconnect_if_short();
+        owner.disconnect_if_low_memory();
         Ok(owner)
     }
 
-    fn note_memory(&mut self) {
+    fn update_memory(&mut self) {
         let hashes = self.tip.page_count() as usize * size_of::<u64>();
         let bytes = OPEN_BYTES + hashes + self.wal_frames() as usize * FRAME_BYTES;
         // Round up, so that the reservation seldom changes.
@@ -334,7 +334,7 @@ impl Owner {
     fn ready_to_write(&mut self) -> Result<Position, ExecuteError> {
         self.check_poison()?;
         self.connect()?;
-        self.check_sound()?;
+        self.check_intact()?;
         let base = self.tip().ok_or(ExecuteError::Damaged {
             database: self.shared.id,
         })?;
@@ -441,23 +441,23 @@ impl Owner {
             before_statement: &|| release_savepoints(&wal),
             stays_open: false,
         };
-        script.make_numbers(self.sql.connection(), rights)?;
-        let ran = self.run_by_turns(script.texts(), options, sink);
+        script.create_sequence_table(self.sql.connection(), rights)?;
+        let ran = self.run_time_sliced(script.texts(), options, sink);
         let ran = ran.and_then(|ran| {
-            script.make_tables(self.sql.connection(), rights, control)?;
+            script.create_virtual_tables(self.sql.connection(), rights, control)?;
             Ok(ran)
         });
-        let Ran {
+        let RunOutcome {
             count,
-            unended,
-            is_void,
-        } = ran.map_err(|error| script.place(error))?;
-        if is_void {
+            last_write,
+            is_dry_run,
+        } = ran.map_err(|error| script.locate(error))?;
+        if is_dry_run {
             self.sql.roll_back().map_err(RunError::Storage)?;
         } else if !is_vacuum {
             self.commit_for(count - 1, sink)?;
         }
-        if let Some(last) = unended {
+        if let Some(last) = last_write {
             let sealed = self.lock().map_err(RunError::Storage)?.sealed_pages();
             last.end(sealed.unwrap_or(pages), sink)?;
         }
@@ -465,13 +465,13 @@ impl Owner {
     }
 
     /// Runs statements. Long ones pause to share the CPU with other databases, except in a step-limited inline attempt.
-    fn run_by_turns<S: ResultSink>(
+    fn run_time_sliced<S: ResultSink>(
         &mut self,
         texts: Texts<'_>,
         options: RunOptions<'_>,
         sink: &mut S,
-    ) -> Result<Ran, RunError> {
-        let turns = self.turns.as_ref().filter(|_| !options.is_try());
+    ) -> Result<RunOutcome, RunError> {
+        let turns = self.turns.as_ref().filter(|_| !options.is_step_limited());
         let turns = turns.map(|turns| turns.begin(options.control.deadline));
         self.sql.connection().take_turns(turns);
         let ran = self.sql.run(texts, options, sink);
@@ -534,7 +534,7 @@ impl Owner {
     ) -> Result<Transaction, ExecuteError> {
         if let Err(source) = self.fill_growth(&mut pages, pages_after) {
             self.lock()?.invalidate();
-            return Err(self.no_room(source));
+            return Err(self.spill_error(source));
         }
         let images = (0..pages.image_count()).map(|index| pages.image(index));
         let change = Change::new(images, pages_after);
@@ -559,7 +559,7 @@ impl Owner {
                 self.lock()?.invalidate();
                 self.tip = TipHashes::after(&self.shared.known.read().newest, &self.changes);
                 if let TransactionError::Room { reason } = error {
-                    return Err(self.no_room(io::Error::other(reason)));
+                    return Err(self.spill_error(io::Error::other(reason)));
                 }
                 let max = RECORD_BYTES_MAX;
                 return Err(ExecuteError::TooLarge { bytes, max });
@@ -572,7 +572,7 @@ impl Owner {
     }
 
     /// The error for a large transaction that cannot be spilled to a file.
-    fn no_room(&self, source: io::Error) -> ExecuteError {
+    fn spill_error(&self, source: io::Error) -> ExecuteError {
         at("keep a large transaction beside", &self.shared.path)(source).into()
     }
 
@@ -658,7 +658,7 @@ impl Owner {
             .lock()
             .ok()
             .and_then(|mut wal| wal.take_too_large());
-        if let Err(damaged) = self.check_sound() {
+        if let Err(damaged) = self.check_intact() {
             return damaged;
         }
         if let Some((bytes, max)) = too_large {
@@ -696,7 +696,7 @@ impl Owner {
         }
     }
 
-    fn check_sound(&self) -> Result<(), ExecuteError> {
+    fn check_intact(&self) -> Result<(), ExecuteError> {
         if self.shared.is_damaged() {
             let database = self.shared.id;
             return Err(ExecuteError::Damaged { database });

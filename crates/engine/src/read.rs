@@ -6,5 +6,5 @@ pub(crate) mod read_queue;
 pub(crate) mod reader_wal;
 pub(crate) mod readers;
 pub(crate) mod snapshot;
-pub(crate) mod turns;
+pub(crate) mod time_slices;
 pub(crate) mod view;

@@ -49,12 +49,12 @@ pub(crate) use self::request_texts::Texts;
 use self::run::Run;
 use self::temporary::HAD_TEMPORARY;
 pub(crate) use self::vectors::{
-    Touched, VECTOR_INDEX, Vacuum, before_node_is_deleted, deletes_node,
+    VECTOR_INDEX, Vacuum, VectorChanges, before_node_is_deleted, deletes_node,
 };
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Connection, Prepared};
 use crate::sql::authorizer::Policy;
-use crate::sql::cache_metrics::Unreported;
+use crate::sql::cache_metrics::PendingMetrics;
 use crate::sql::run_control::Control;
 
 /// D1's error message for SQL that has only whitespace and comments.
@@ -143,7 +143,7 @@ pub(crate) struct Sql {
     /// The settings of the client's connection that differ from their defaults.
     settings: BTreeMap<String, i64>,
     /// `PRAGMA case_sensitive_like` was on at some time.
-    has_other_like: bool,
+    like_replaced: bool,
     /// This transaction may have written to the database `temp`.
     has_temporary: bool,
     /// A savepoint was compiled in this transaction.
@@ -159,17 +159,17 @@ pub(crate) struct Sql {
     loaded_schema_bytes: Option<usize>,
     /// See [`Sql::use_schema`].
     cached_for_schema: Option<u32>,
-    unreported: Unreported,
+    unreported: PendingMetrics,
     connection: Connection,
 }
 
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct RunOutcome {
     pub(crate) count: usize,
     /// The last statement, if it writes. The sink's `end_statement` is still to be called for it.
-    pub(crate) unended: Option<Uncommitted>,
+    pub(crate) last_write: Option<Uncommitted>,
     /// The statements were only explained or described. What libSQL wrote while compiling them was undone, and needs no commit.
-    pub(crate) is_void: bool,
+    pub(crate) is_dry_run: bool,
 }
 
 /// The last statement of a request, if it writes. Its statistics wait for the commit, which gives the page count for free.
@@ -205,7 +205,7 @@ impl Sql {
             page_count: None,
             schema_version: None,
             settings: BTreeMap::new(),
-            has_other_like: false,
+            like_replaced: false,
             has_temporary: false,
             has_savepoints: false,
             has_new_savepoint: false,
@@ -214,7 +214,7 @@ impl Sql {
             cache_kib,
             loaded_schema_bytes: None,
             cached_for_schema: None,
-            unreported: Unreported::default(),
+            unreported: PendingMetrics::default(),
             connection,
         }
     }
@@ -265,7 +265,7 @@ impl Sql {
     }
 
     /// Whether the connection is clean, as after [`Sql::roll_back`] and [`Sql::reset_settings`].
-    pub(crate) fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.connection.is_autocommit() && self.settings.is_empty() && !self.has_temporary
     }
 
@@ -275,20 +275,20 @@ impl Sql {
         texts: Texts<'_>,
         options: RunOptions<'_>,
         sink: &mut S,
-    ) -> Result<Ran, RunError> {
+    ) -> Result<RunOutcome, RunError> {
         let control = options.control;
-        let brought = sink.connection();
-        let is_connected = brought.is_some();
+        let client = sink.connection();
+        let is_connected = client.is_some();
         self.connection.set_policy(Policy {
             rules: options.rules,
             stays_open: options.stays_open,
             is_connected,
             ..self.connection.policy()
         });
-        let had_temporary = brought
+        let had_temporary = client
             .as_ref()
             .is_some_and(|state| state.settings.contains_key(HAD_TEMPORARY));
-        if let Some(state) = brought {
+        if let Some(state) = client {
             self.adopt(state).map_err(RunError::Storage)?;
         }
         self.connection.bound(control.deadline, control.steps_max);
@@ -319,11 +319,11 @@ impl Sql {
                 }
                 Ok(count)
             });
-        self.connection.unbound();
-        let mut result = result.map(|count| Ran {
+        self.connection.clear_limits();
+        let mut result = result.map(|count| RunOutcome {
             count,
-            is_void: run.is_void,
-            unended: run.unended.take(),
+            is_dry_run: run.is_dry_run,
+            last_write: run.last_write.take(),
         });
         if let Err(RunError::Sql(error)) = &mut result {
             self.explain_temporary(error, had_temporary);

@@ -35,7 +35,7 @@ struct Asset {
     media_type: &'static str,
     content: &'static [u8],
     /// The content compressed with gzip, where that saves space.
-    packed: Option<&'static [u8]>,
+    gzipped: Option<&'static [u8]>,
 }
 
 macro_rules! asset {
@@ -44,31 +44,31 @@ macro_rules! asset {
             name: $name,
             media_type: $media_type,
             content: include_bytes!(concat!("../console/dist/", $name)),
-            packed: None,
+            gzipped: None,
         }
     };
-    ($name:literal, $media_type:literal, packed) => {
+    ($name:literal, $media_type:literal, gzipped) => {
         Asset {
-            packed: Some(include_bytes!(concat!("../console/dist/", $name, ".gz"))),
+            gzipped: Some(include_bytes!(concat!("../console/dist/", $name, ".gz"))),
             ..asset!($name, $media_type)
         }
     };
 }
 
 const ASSETS: &[Asset] = &[
-    asset!("index.html", "text/html; charset=utf-8", packed),
-    asset!("console.js", "text/javascript; charset=utf-8", packed),
-    asset!("chunk.js", "text/javascript; charset=utf-8", packed),
-    asset!("pages.js", "text/javascript; charset=utf-8", packed),
-    asset!("charts.js", "text/javascript; charset=utf-8", packed),
-    asset!("codemirror.js", "text/javascript; charset=utf-8", packed),
-    asset!("upload.js", "text/javascript; charset=utf-8", packed),
-    asset!("console.css", "text/css; charset=utf-8", packed),
-    asset!("icon.svg", "image/svg+xml", packed),
+    asset!("index.html", "text/html; charset=utf-8", gzipped),
+    asset!("console.js", "text/javascript; charset=utf-8", gzipped),
+    asset!("chunk.js", "text/javascript; charset=utf-8", gzipped),
+    asset!("pages.js", "text/javascript; charset=utf-8", gzipped),
+    asset!("charts.js", "text/javascript; charset=utf-8", gzipped),
+    asset!("codemirror.js", "text/javascript; charset=utf-8", gzipped),
+    asset!("upload.js", "text/javascript; charset=utf-8", gzipped),
+    asset!("console.css", "text/css; charset=utf-8", gzipped),
+    asset!("icon.svg", "image/svg+xml", gzipped),
     asset!("sans-400.woff2", "font/woff2"),
     asset!("sans-600.woff2", "font/woff2"),
     asset!("mono-400.woff2", "font/woff2"),
-    asset!("licences.txt", "text/plain; charset=utf-8", packed),
+    asset!("licences.txt", "text/plain; charset=utf-8", gzipped),
 ];
 
 pub async fn page(headers: HeaderMap) -> Response {
@@ -87,8 +87,8 @@ fn answer(name: &str, headers: &HeaderMap) -> Response {
     let Some(asset) = ASSETS.iter().find(|asset| asset.name == name) else {
         return (StatusCode::NOT_FOUND, "the console has no such file").into_response();
     };
-    let packed = asset.packed.filter(|_| unpacks(headers));
-    let content = packed.unwrap_or(asset.content);
+    let gzipped = asset.gzipped.filter(|_| accepts_gzip(headers));
+    let content = gzipped.unwrap_or(asset.content);
     let tag = tag(content);
     let mut known = header::list(headers, IF_NONE_MATCH);
     let is_known = known.any(|known| known.trim_start_matches("W/") == tag);
@@ -109,7 +109,7 @@ fn answer(name: &str, headers: &HeaderMap) -> Response {
         (StatusCode::OK, Body::from(content))
     };
     let mut response = (status, common, [(ETAG, tag)], body).into_response();
-    if packed.is_some() {
+    if gzipped.is_some() {
         let gzip = HeaderValue::from_static("gzip");
         response.headers_mut().insert(CONTENT_ENCODING, gzip);
     }
@@ -117,7 +117,7 @@ fn answer(name: &str, headers: &HeaderMap) -> Response {
 }
 
 /// Whether the client accepts gzip.
-fn unpacks(headers: &HeaderMap) -> bool {
+fn accepts_gzip(headers: &HeaderMap) -> bool {
     header::text(headers, ACCEPT_ENCODING)
         .is_some_and(|accepted| Coding::Gzip.weight(accepted) > 0.0)
 }

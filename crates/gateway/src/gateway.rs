@@ -286,7 +286,7 @@ impl Gateway {
         };
         let mut response = outcome.unwrap_or_else(|failure| {
             trace::failed(&span, &failure);
-            note(route, &head.headers, &failure);
+            log_failure(route, &head.headers, &failure);
             refuse(&failure)
         });
         let status = response.finish(&self.served_by).as_u16();
@@ -312,14 +312,14 @@ impl Gateway {
     }
 
     /// Adds the name of this node to a response, unless another node made it.
-    pub fn signed(&self, mut response: Response) -> Response {
+    pub fn with_served_by(&self, mut response: Response) -> Response {
         response.finish(&self.served_by);
         response
     }
 }
 
 /// Logs a failure, unless the client caused it or it is a transient overload.
-fn note(route: Route, head: &HeaderMap, failure: &Failure) {
+fn log_failure(route: Route, head: &HeaderMap, failure: &Failure) {
     if FAULTS.contains(&failure.kind) {
         let request = header::text(head, headers::REQUEST_ID);
         warn!(?route, request, kind = failure.kind.name(), %failure, "request failed");

@@ -80,13 +80,13 @@ impl Route {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct Served {
+struct StatusLabels {
     route: &'static str,
     status: u16,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct Routed {
+struct RouteLabels {
     route: &'static str,
 }
 
@@ -97,7 +97,7 @@ const SUCCESSES: [u16; 2] = [200, 304];
 /// The metrics of the gateway. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    requests: Family<Served, Counter>,
+    requests: Family<StatusLabels, Counter>,
     /// Caches the counters of `requests` with status 200 and 304. This array and the next are indexed as [`Route::ALL`], so a
     /// request needs neither a lookup nor a lock that all databases share.
     succeeded: Arc<[[OnceLock<Counter>; 2]; Route::ALL.len()]>,
@@ -111,8 +111,9 @@ pub struct Metrics {
 impl Metrics {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let requests = Family::default();
-        let family = Family::<Routed, Durations>::default();
-        let durations = Route::ALL.map(|(_, route)| family.get_or_create_owned(&Routed { route }));
+        let family = Family::<RouteLabels, Durations>::default();
+        let durations =
+            Route::ALL.map(|(_, route)| family.get_or_create_owned(&RouteLabels { route }));
         let in_flight = Gauge::default();
         let forwarded = Counter::default();
         let help =
@@ -176,7 +177,7 @@ impl Drop for InFlight<'_> {
         let (metrics, route, status) = (self.metrics, self.route, self.status);
         metrics.in_flight.dec();
         metrics.durations[route as usize].observe(self.started.elapsed());
-        let served = Served {
+        let served = StatusLabels {
             route: route.name(),
             status,
         };

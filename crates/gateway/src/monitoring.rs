@@ -41,12 +41,12 @@ pub(crate) async fn ready(
             let why = "this voter has not caught up with its cell yet";
             return Err(Failure::unavailable(why));
         }
-        gateway.health.keeps_up()
+        gateway.health.check_lag()
     });
     match ready {
         // The answer names the node, so that a client can check that it is the expected one before it sends a token.
         Ok(()) => {
-            let mut response = gateway.signed("ready".into_response());
+            let mut response = gateway.with_served_by("ready".into_response());
             if let Some(cluster) = gateway.health.cluster() {
                 let value = HeaderValue::try_from(cluster.to_string()).expect("hex digits");
                 response.headers_mut().insert(CLUSTER, value);
@@ -57,7 +57,7 @@ pub(crate) async fn ready(
             let mut response = envelope::failure(&failure);
             // Load balancers look only for this status.
             *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-            gateway.signed(response)
+            gateway.with_served_by(response)
         }
     }
 }

@@ -146,7 +146,7 @@ fn refuse(gateway: &Gateway, status: StatusCode, code: u32, message: String) -> 
     let counted = gateway.metrics.begin(Route::Other);
     let failure = Failure::bad_request(message.clone());
     let error = ErrorItem { code, message };
-    let response = gateway.signed(envelope::refusal(status, &error, &failure));
+    let response = gateway.with_served_by(envelope::refusal(status, &error, &failure));
     counted.answered(status.as_u16());
     response
 }

@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use tidemark_host::Io;
 use tidemark_host::budget::{Budget, Holder, Permit, WaitingPool};
 use tidemark_host::eager::eager;
-use tidemark_net::{Listen, Transport, Way};
+use tidemark_net::{ConnectionInfo, Listen, Transport};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
@@ -125,14 +125,14 @@ pub async fn serve<L: Listen>(
     let service = Service {
         dispatch,
         way: None,
-        leaving: Arc::default(),
+        stopping: Arc::default(),
         streams: budget.http2_streams.clone(),
-        place: Arc::default(),
+        slot: Arc::default(),
     };
-    let leaving = Arc::clone(&service.leaving);
+    let stopping = Arc::clone(&service.stopping);
     let farewell = async {
         stop.cancelled().await;
-        leaving.store(true, Ordering::Release);
+        stopping.store(true, Ordering::Release);
         sleep(config.farewell).await;
     };
     tokio::pin!(farewell);
@@ -160,13 +160,13 @@ pub async fn serve<L: Listen>(
                 continue;
             }
         };
-        let place = Arc::new(Mutex::new(Place {
+        let slot = Arc::new(Mutex::new(Slot {
             connection: Some(permit),
-            ..Place::default()
+            ..Slot::default()
         }));
         let service = Service {
-            way: L::way(&stream),
-            place: Arc::clone(&place),
+            way: L::connection_info(&stream),
+            slot: Arc::clone(&slot),
             ..service.clone()
         };
         let signals = StopSignals {
@@ -183,7 +183,7 @@ pub async fn serve<L: Listen>(
             if let Some(Ok(())) = signals.closing.run_until_cancelled(handshake).await {
                 connection(Box::new(stream), service, signals, config).await;
             }
-            drop((place, handle));
+            drop((slot, handle));
         });
     }
     drop(listener);
@@ -215,17 +215,17 @@ async fn accept<L: Listen>(listener: &L, budget: &Budget) -> io::Result<(L::Io, 
 struct Service {
     dispatch: Dispatch,
     /// Tells whether the connection is encrypted. It is `None` on a listener without TLS.
-    way: Option<Way>,
+    way: Option<ConnectionInfo>,
     /// The server is stopping. Checking a cancellation token would take a lock that all connections share.
-    leaving: Arc<AtomicBool>,
+    stopping: Arc<AtomicBool>,
     /// An HTTP/2 stream takes one of these permits, unless it is the only one of its connection.
     streams: WaitingPool,
-    place: Arc<Mutex<Place>>,
+    slot: Arc<Mutex<Slot>>,
 }
 
 /// A connection's protocol and permit. It holds either a connection permit or a socket permit.
 #[derive(Default)]
-struct Place {
+struct Slot {
     connection: Option<Permit>,
     /// The permit of the last WebSocket or stream on this connection.
     socket: Option<SocketPermit>,
@@ -236,7 +236,7 @@ struct Place {
 impl Service {
     fn bounded<S>(&self, stream: S, write_wait: Duration) -> BoundedStream<S> {
         let budget = Arc::clone(self.dispatch.budget());
-        BoundedStream::new(stream, budget, Arc::clone(&self.place), write_wait)
+        BoundedStream::new(stream, budget, Arc::clone(&self.slot), write_wait)
     }
 
     async fn answer<B>(self: Arc<Self>, mut request: Request<B>) -> Result<Response, Infallible>
@@ -244,8 +244,8 @@ impl Service {
         B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
         let asks_for_readiness = matches!(request.uri().path().strip_prefix(READY), Some("" | "/"));
-        let transport = self.way.as_ref().map(Way::transport);
-        if transport == Some(Transport::Unwanted) {
+        let transport = self.way.as_ref().map(ConnectionInfo::transport);
+        if transport == Some(Transport::PlainForbidden) {
             return Ok(plain_is_refused());
         }
         // Routes between nodes may check the client certificate, so attach the TLS details. Queries do not need them.
@@ -280,7 +280,7 @@ impl Service {
                 response
             }
             Arrival::Node(request) => {
-                self.place.lock().has_served_node = true;
+                self.slot.lock().has_served_node = true;
                 let accepts = request
                     .headers()
                     .get(NODE_ACCEPT_ENCODING)
@@ -294,17 +294,17 @@ impl Service {
             Arrival::Damaged(refusal) => crc::add_to_response(refusal).await,
         };
         if let Some(permit) = response.extensions().get::<SocketPermit>() {
-            let mut place = self.place.lock();
-            (place.connection, place.socket) = (None, Some(permit.clone()));
+            let mut slot = self.slot.lock();
+            (slot.connection, slot.socket) = (None, Some(permit.clone()));
         }
         if grows_buffer
             && self.dispatch.budget().should_shrink_buffers()
-            && !self.place.lock().has_served_node
+            && !self.slot.lock().has_served_node
         {
             // Memory is low, and only closing the connection frees the read buffer that this request has grown.
             response.headers_mut().entry(CONNECTION).or_insert(CLOSE);
         }
-        if self.leaving.load(Ordering::Acquire) {
+        if self.stopping.load(Ordering::Acquire) {
             if asks_for_readiness {
                 response = (StatusCode::SERVICE_UNAVAILABLE, "stopping").into_response();
             }
@@ -354,19 +354,19 @@ fn connection(
     signals: StopSignals,
     config: ServeConfig,
 ) -> BoxFuture<'static, ()> {
-    if service.way.as_ref().is_some_and(Way::is_http2) {
-        service.place.lock().protocol = Protocol::Http2;
+    if service.way.as_ref().is_some_and(ConnectionInfo::is_http2) {
+        service.slot.lock().protocol = Protocol::Http2;
         let stream = Box::new(service.bounded(stream, config.write_wait));
         return Box::pin(eager(http2::serve(stream, service, signals, config)));
     }
     Box::pin(async move {
         let (stream, returned) = ReturningStream::new(stream);
-        let (place, closing) = (Arc::clone(&service.place), signals.closing.clone());
+        let (slot, closing) = (Arc::clone(&service.slot), signals.closing.clone());
         eager(serve_http(stream, service, signals, config)).await;
-        place.lock().protocol = Protocol::WebSocket;
+        slot.lock().protocol = Protocol::WebSocket;
         // hyper has already released the stream, unless the connection was upgraded to a WebSocket.
         let upgraded = async {
-            let is_socket = place.lock().socket.is_some();
+            let is_socket = slot.lock().socket.is_some();
             if let (Ok(stream), true) = (returned.await, is_socket) {
                 // Ignore errors and the timeout: the connection closes either way.
                 let _ = timeout(config.write_wait, linger(stream)).await;
@@ -391,7 +391,7 @@ async fn serve_http(
     signals: StopSignals,
     config: ServeConfig,
 ) {
-    let place = Arc::clone(&service.place);
+    let slot = Arc::clone(&service.slot);
     let stream = service.bounded(stream, config.write_wait);
     // Requests clone this one `Arc`, and not those inside it, which all threads share.
     let service = Arc::new(service);
@@ -407,7 +407,7 @@ async fn serve_http(
         ended = connection.as_mut() => ended,
         () = signals.closing.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            let is_stream = place.lock().socket.is_some();
+            let is_stream = slot.lock().socket.is_some();
             tokio::select! {
                 ended = connection => ended,
                 () = sleep(LAST_MESSAGE_WAIT), if is_stream => return,

@@ -56,7 +56,7 @@ pub enum SqlOutcome {
     WrongShape(Failure, Bookmark),
 }
 
-pub enum Probed {
+pub enum ProbeOutcome {
     /// This node has a state that is fresh enough.
     Here(DatabaseId, Bookmark),
     Forwarded(Response),
@@ -80,7 +80,7 @@ impl SqlRequest<'_> {
     }
 
     /// Whether the stored results for this request id have the shape that this request expects.
-    fn could_have(&self, results: &[u8]) -> bool {
+    fn matches_shape(&self, results: &[u8]) -> bool {
         #[derive(Deserialize)]
         struct Summary {
             num_queries: Option<u64>,
@@ -141,9 +141,9 @@ impl Routable for SqlRequest<'_> {
         if let Some(query) = &query {
             gateway.count_query(database, query, &answer);
         }
-        if is_query && answer.repeated && !self.could_have(&answer.results) {
+        if is_query && answer.repeated && !self.matches_shape(&answer.results) {
             return Ok(Attempt::Done(SqlOutcome::WrongShape(
-                other_request(),
+                reused_request_id(),
                 answer.bookmark,
             )));
         }
@@ -169,13 +169,13 @@ impl Routable for SqlRequest<'_> {
         self.is_query()
     }
 
-    fn ends_doubt(outcome: &SqlOutcome, options: &RequestOptions) -> bool {
+    fn settles_outcome(outcome: &SqlOutcome, options: &RequestOptions) -> bool {
         // A retry gets `[]` if the results were too large to store. Only a client that sent its own id expects that.
         let is_whole = |answer: &Answer| options.request.is_some() || answer.results != "[]";
         matches!(outcome, SqlOutcome::Here(_, answer) if is_whole(answer))
     }
 
-    fn suits_a_copy(&self, options: &RequestOptions) -> bool {
+    fn replica_can_answer(&self, options: &RequestOptions) -> bool {
         !matches!(
             options.read,
             ReadContract::Primary | ReadContract::FirstPrimary
@@ -196,7 +196,7 @@ pub fn probe<'r>(
     database: &'r str,
     effect: Effect,
     options: &'r RequestOptions,
-) -> BoxFuture<'r, Result<Probed, Failure>> {
+) -> BoxFuture<'r, Result<ProbeOutcome, Failure>> {
     Box::pin(async move {
         debug_assert_ne!(effect, Effect::MayWrite, "a probe would count as a query");
         let mut request = SqlRequest {
@@ -211,8 +211,8 @@ pub fn probe<'r>(
             parse: any_read,
         };
         match request.run(options).await? {
-            SqlOutcome::Here(database, answer) => Ok(Probed::Here(database, answer.bookmark)),
-            SqlOutcome::Forwarded(response) => Ok(Probed::Forwarded(response)),
+            SqlOutcome::Here(database, answer) => Ok(ProbeOutcome::Here(database, answer.bookmark)),
+            SqlOutcome::Forwarded(response) => Ok(ProbeOutcome::Forwarded(response)),
             SqlOutcome::WrongShape(failure, _) => Err(failure),
         }
     })
@@ -229,7 +229,7 @@ pub fn has_shape(results: &[u8], rows: RowShape) -> bool {
 }
 
 /// Returns the failure for a request whose id belongs to an earlier request with another shape of rows.
-pub fn other_request() -> Failure {
+pub fn reused_request_id() -> Failure {
     let text = format!(
         "Invalid header: {} => names an earlier request, which took effect and is not done again; it asked for \
          rows of another shape",

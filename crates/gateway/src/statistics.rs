@@ -26,7 +26,7 @@ use tidemark_protocol::{DatabaseId, Statement};
 
 pub use self::text::is_cut;
 pub(crate) use self::text::without_literals;
-pub use self::totals::{HourFigures, QueryFigures};
+pub use self::totals::{HourStats, QueryStats};
 
 const HOURS_MAX: u64 = 31 * 24;
 /// Latency histograms are kept for this many hours.
@@ -36,10 +36,10 @@ const DISTRIBUTIONS_MAX: usize = 4096;
 /// The maximum number of distinct queries tracked per database and hour.
 const QUERIES_PER_HOUR_MAX: usize = 250;
 /// The approximate memory of one query's counters (without its text), and of one hour's.
-const FIGURES_BYTES: usize = 160;
+const STATS_BYTES: usize = 160;
 const HOUR_BYTES: usize = 256;
 /// The cache of query texts is cleared at this many entries. Each takes at most two kilobytes.
-const TEXTS_KNOWN_MAX: usize = 4096;
+const TEXTS_CACHED_MAX: usize = 4096;
 
 /// Hours since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -73,8 +73,8 @@ struct Counts {
 
 #[derive(Debug)]
 struct HourOfDatabase {
-    total: HourFigures,
-    queries: HashMap<Arc<str>, QueryFigures, RandomState>,
+    total: HourStats,
+    queries: HashMap<Arc<str>, QueryStats, RandomState>,
     bytes: Reservation,
 }
 
@@ -83,7 +83,7 @@ struct HourOfDatabase {
 pub struct Query {
     pub text: Arc<str>,
     pub database: DatabaseId,
-    pub figures: QueryFigures,
+    pub stats: QueryStats,
 }
 
 impl Statistics {
@@ -106,7 +106,7 @@ impl Statistics {
         drop(known);
         let query: Arc<str> = text::without_literals(statements).into();
         let mut known = self.known.write();
-        if known.len() >= TEXTS_KNOWN_MAX {
+        if known.len() >= TEXTS_CACHED_MAX {
             known.clear();
         }
         known.insert(hash, Arc::clone(&query));
@@ -137,7 +137,7 @@ impl Statistics {
             counts.advance(hour);
             counts.hours.entry((hour, database)).or_insert_with(|| {
                 Mutex::new(HourOfDatabase {
-                    total: HourFigures::default(),
+                    total: HourStats::default(),
                     queries: HashMap::default(),
                     bytes: self.pool.reserve_anyway(Holder::NODE, HOUR_BYTES),
                 })
@@ -159,7 +159,7 @@ impl Statistics {
         &self,
         hours: RangeInclusive<Hour>,
         database: Option<DatabaseId>,
-    ) -> Vec<(Hour, DatabaseId, HourFigures)> {
+    ) -> Vec<(Hour, DatabaseId, HourStats)> {
         let counts = self.counts.read();
         let found = counts.within(hours, database);
         found
@@ -170,18 +170,18 @@ impl Statistics {
     /// Returns the per-query totals over this range, for one database or for all, in no particular order.
     pub fn queries(&self, hours: RangeInclusive<Hour>, database: Option<DatabaseId>) -> Vec<Query> {
         let counts = self.counts.read();
-        let mut sums: HashMap<(DatabaseId, Arc<str>), QueryFigures> = HashMap::new();
+        let mut sums: HashMap<(DatabaseId, Arc<str>), QueryStats> = HashMap::new();
         for (_, database, of_hour) in counts.within(hours, database) {
-            for (query, figures) in &of_hour.lock().queries {
+            for (query, stats) in &of_hour.lock().queries {
                 let key = (database, Arc::clone(query));
-                sums.entry(key).or_default().merge(figures);
+                sums.entry(key).or_default().merge(stats);
             }
         }
         drop(counts);
-        let query = |((database, text), figures)| Query {
+        let query = |((database, text), stats)| Query {
             text,
             database,
-            figures,
+            stats,
         };
         sums.into_iter().map(query).collect()
     }
@@ -206,13 +206,13 @@ impl Counts {
         if of_hour.total.add(tally, answer_bytes as u64, has_room) {
             self.distributions.fetch_add(1, Ordering::Relaxed);
         }
-        if let Some(figures) = of_hour.queries.get_mut(query) {
-            figures.add(tally);
+        if let Some(stats) = of_hour.queries.get_mut(query) {
+            stats.add(tally);
         } else if of_hour.queries.len() < QUERIES_PER_HOUR_MAX {
-            let mut figures = QueryFigures::default();
-            figures.add(tally);
-            of_hour.bytes.grow(query.len() + FIGURES_BYTES);
-            of_hour.queries.insert(Arc::clone(query), figures);
+            let mut stats = QueryStats::default();
+            stats.add(tally);
+            of_hour.bytes.grow(query.len() + STATS_BYTES);
+            of_hour.queries.insert(Arc::clone(query), stats);
             return true;
         }
         false
@@ -262,11 +262,11 @@ impl Counts {
 fn hash(statements: &[Statement], state: &RandomState) -> u64 {
     let mut hasher = state.build_hasher();
     statements.len().hash(&mut hasher);
-    let mut budget = text::LOOKED_AT_BYTES_MAX;
+    let mut budget = text::SCANNED_BYTES_MAX;
     for Statement { sql, .. } in statements {
-        let looked_at = &sql.as_bytes()[..sql.len().min(budget)];
-        (sql.len(), looked_at).hash(&mut hasher);
-        budget -= looked_at.len();
+        let scanned = &sql.as_bytes()[..sql.len().min(budget)];
+        (sql.len(), scanned).hash(&mut hasher);
+        budget -= scanned.len();
         if budget == 0 {
             break;
         }
@@ -320,7 +320,7 @@ mod tests {
         let found = statistics.queries(Hour(0)..=Hour(9), None);
         assert_eq!(found.len(), 1);
         assert_eq!(&*found[0].text, "SELECT * FROM t WHERE a = ?");
-        assert_eq!((found[0].figures.count, found[0].figures.rows_read), (2, 6));
+        assert_eq!((found[0].stats.count, found[0].stats.rows_read), (2, 6));
     }
 
     #[test]
@@ -371,7 +371,7 @@ mod tests {
         assert_eq!(kept, [Hour(1 + HOURS_MAX)]);
         let mut counts = statistics.counts.write();
         assert_eq!(*counts.distributions.get_mut(), 1);
-        let bytes = HOUR_BYTES + FIGURES_BYTES + "SELECT ?".len();
+        let bytes = HOUR_BYTES + STATS_BYTES + "SELECT ?".len();
         assert_eq!(statistics.pool.used(), bytes);
     }
 

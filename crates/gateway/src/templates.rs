@@ -152,11 +152,11 @@ async fn create_missing(
             Ok(response) => refusal(response, "templates").await,
             Err(failure) => failure,
         };
-        let may_pass = matches!(
+        let is_transient = matches!(
             failure.kind,
             FailureKind::Unavailable | FailureKind::Unknown
         ) && !is_outage(&failure);
-        if !may_pass || options.deadline.remaining() < 4 * PAUSE {
+        if !is_transient || options.deadline.remaining() < 4 * PAUSE {
             return Err(failure);
         }
         sleep(PAUSE).await;

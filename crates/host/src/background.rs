@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use crate::budget::{Budget, Permit, WaitingPool};
-use crate::processor::ProcessorUse;
+use crate::processor::CpuUsage;
 use crate::threads::block_until;
 
 /// How long a job runs between two checks of the CPU load.
@@ -24,7 +24,7 @@ pub struct Background {
     cores: usize,
     turn: Option<Permit>,
     /// The CPU usage sampled before the job's last sleep and time slice.
-    before: ProcessorUse,
+    before: CpuUsage,
     slice_began: Instant,
 }
 
@@ -34,7 +34,7 @@ impl Background {
             turns: budget.background_turns.clone(),
             cores: budget.sql_turns.size(),
             turn: None,
-            before: ProcessorUse::now(),
+            before: CpuUsage::now(),
             slice_began: Instant::now(),
         }
     }
@@ -44,7 +44,7 @@ impl Background {
         if self.slice_began.elapsed() < SLICE {
             return;
         }
-        self.next_slice(ProcessorUse::now().is_short_since(self.before, self.cores));
+        self.next_slice(CpuUsage::now().is_saturated_since(self.before, self.cores));
     }
 
     fn next_slice(&mut self, is_node_busy: bool) {
@@ -53,7 +53,7 @@ impl Background {
             let turn = self.turns.reserve(1);
             self.turn = block_until(Instant::now() + WAIT_MAX, turn);
         }
-        self.before = ProcessorUse::now();
+        self.before = CpuUsage::now();
         if is_node_busy {
             block_until(Instant::now() + REST, std::future::pending::<()>());
         }

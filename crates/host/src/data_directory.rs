@@ -38,7 +38,7 @@ pub const OWNER: &str = "owner";
 
 /// Whether a node may have written `name` into this folder of its data directory, or into the directory itself if `folder` is
 /// empty. A directory that has any other name is not encrypted in place.
-pub fn is_own(folder: &str, name: &str) -> bool {
+pub fn is_node_file(folder: &str, name: &str) -> bool {
     const OTHERS: &str = "app-keys audit cells cluster joining log.erased log.synced probe rehearsal restored restored-ends \
         scrub settings term term.copy usage";
     const OF_HISTORY: &str =

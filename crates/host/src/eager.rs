@@ -40,7 +40,7 @@ const POLLS_MAX: usize = 2;
 thread_local! {
     static SCOPE: RefCell<Scope> = const {
         RefCell::new(Scope {
-            places: None,
+            slots: None,
             waiting: VecDeque::new(),
         })
     };
@@ -48,13 +48,13 @@ thread_local! {
 
 struct Scope {
     /// How many more tasks the scope accepts. `None`: this thread is in no scope.
-    places: Option<usize>,
-    waiting: VecDeque<Arc<dyn Run>>,
+    slots: Option<usize>,
+    waiting: VecDeque<Arc<dyn Runnable>>,
 }
 
 /// Runs `work`, then the eager tasks that it woke, transitively. In a nested scope they run when the outermost one ends.
 pub fn scope<T>(work: impl FnOnce() -> T) -> T {
-    let Some(_open) = Open::begin() else {
+    let Some(_open) = ScopeGuard::begin() else {
         return work();
     };
     let done = work();
@@ -65,23 +65,23 @@ pub fn scope<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// The guard of this thread's outermost scope. After a panic, it hands the queued tasks to the runtime.
-struct Open;
+struct ScopeGuard;
 
-impl Open {
+impl ScopeGuard {
     fn begin() -> Option<Self> {
         SCOPE.with_borrow_mut(|scope| {
-            scope.places.is_none().then(|| {
-                scope.places = Some(TAKEN_MAX);
+            scope.slots.is_none().then(|| {
+                scope.slots = Some(TAKEN_MAX);
                 Self
             })
         })
     }
 }
 
-impl Drop for Open {
+impl Drop for ScopeGuard {
     fn drop(&mut self) {
         let next = |scope: &mut Scope| {
-            scope.places = None;
+            scope.slots = None;
             scope.waiting.pop_front()
         };
         while let Some(task) = SCOPE.with_borrow_mut(next) {
@@ -99,25 +99,25 @@ where
     let task = Arc::new(Task {
         state: State::woken(),
         stage: Mutex::new(Stage::Pending(Box::pin(future))),
-        host: AtomicWaker::new(),
+        runtime_waker: AtomicWaker::new(),
         is_eager: runtime.runtime_flavor() == RuntimeFlavor::MultiThread,
         runtime,
     });
     let waker = Waker::from(Arc::clone(&task));
-    Host { task, waker }
+    EagerFuture { task, waker }
 }
 
 /// The wrapper future that the runtime polls. Dropping it drops the inner future.
-struct Host<F: Future> {
+struct EagerFuture<F: Future> {
     task: Arc<Task<F>>,
     waker: Waker,
 }
 
 struct Task<F: Future> {
     state: State,
-    /// Locked by the thread that polls the future, and by `Host` when it takes the result or is dropped.
+    /// Locked by the thread that polls the future, and by `EagerFuture` when it takes the result or is dropped.
     stage: Mutex<Stage<F>>,
-    host: AtomicWaker,
+    runtime_waker: AtomicWaker,
     runtime: Handle,
     is_eager: bool,
 }
@@ -129,17 +129,17 @@ enum Stage<F: Future> {
 }
 
 /// A task that waits in a scope.
-trait Run {
+trait Runnable {
     fn run_here(self: Arc<Self>);
     fn leave_to_runtime(&self);
 }
 
-impl<F: Future<Output: Send> + Send + 'static> Future for Host<F> {
+impl<F: Future<Output: Send> + Send + 'static> Future for EagerFuture<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let Self { task, waker } = &*self;
-        task.host.register(context.waker());
+        task.runtime_waker.register(context.waker());
         scope(|| task.poll(waker));
         if !task.state.has_ended() {
             return Poll::Pending;
@@ -152,7 +152,7 @@ impl<F: Future<Output: Send> + Send + 'static> Future for Host<F> {
     }
 }
 
-impl<F: Future> Drop for Host<F> {
+impl<F: Future> Drop for EagerFuture<F> {
     fn drop(&mut self) {
         drop(self.task.take());
     }
@@ -169,7 +169,7 @@ impl<F: Future> Task<F> {
         let polled = self.state.poll(polls_max, || self.poll_future(waker));
         if polled == Polled::WokenAgain {
             // The task may be yielding, so send it to the back of the runtime's queue.
-            self.host.wake();
+            self.runtime_waker.wake();
         }
         polled == Polled::Ended
     }
@@ -192,16 +192,16 @@ impl<F: Future> Task<F> {
     }
 }
 
-impl<F: Future<Output: Send> + Send + 'static> Run for Task<F> {
+impl<F: Future<Output: Send> + Send + 'static> Runnable for Task<F> {
     fn run_here(self: Arc<Self>) {
         let _entered = self.runtime.enter();
         if self.poll(&Waker::from(Arc::clone(&self))) {
-            self.host.wake();
+            self.runtime_waker.wake();
         }
     }
 
     fn leave_to_runtime(&self) {
-        self.host.wake();
+        self.runtime_waker.wake();
     }
 }
 
@@ -215,15 +215,15 @@ impl<F: Future<Output: Send> + Send + 'static> Wake for Task<F> {
             return;
         }
         let take_on = |scope: &RefCell<Scope>| {
-            let Scope { places, waiting } = &mut *scope.borrow_mut();
-            let places = places.as_mut().filter(|_| waiting.len() < WAITING_MAX)?;
-            *places = places.checked_sub(1)?;
-            waiting.push_back(Arc::clone(self) as Arc<dyn Run>);
+            let Scope { slots, waiting } = &mut *scope.borrow_mut();
+            let slots = slots.as_mut().filter(|_| waiting.len() < WAITING_MAX)?;
+            *slots = slots.checked_sub(1)?;
+            waiting.push_back(Arc::clone(self) as Arc<dyn Runnable>);
             Some(())
         };
         // `try_with` fails on a thread that is exiting. The runtime then gets the task.
         if !self.is_eager || SCOPE.try_with(take_on) != Ok(Some(())) {
-            self.host.wake();
+            self.runtime_waker.wake();
         }
     }
 }

@@ -19,7 +19,7 @@ pub fn is_disk_broken(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Turns the error for a missing file or folder into `None`.
-pub fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+pub fn if_exists<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         outcome => outcome.map(Some),

@@ -52,10 +52,10 @@ pub use disk::{
     SystemDisk, TempDir,
 };
 pub use environment::{Environment, timestamp};
-pub use files::{if_there, is_disk_broken};
+pub use files::{if_exists, is_disk_broken};
 pub use meter::{Measurement, Meter};
 pub use metrics::Scrape;
-pub use processor::ProcessorUse;
+pub use processor::CpuUsage;
 pub use steady_clock::{ClockSample, ClockState, LastRun, SteadyClock};
 pub use strand::{PostError, Strand};
 pub use system::{SystemClock, SystemRandom};

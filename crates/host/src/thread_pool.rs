@@ -24,7 +24,7 @@ use crate::os::{set_thread_niceness, thread_niceness};
 use crate::threads::Threads;
 
 /// A thread exits after being idle for this long.
-const REST_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// This is added to the nice value. Each thread then gets a third of the share of a runtime's thread. With much more, busy
 /// programs on the same machine would starve SQL.
 const NICER_BY: i32 = 5;
@@ -45,11 +45,11 @@ struct Shared {
 struct State {
     /// The queued jobs. Callers bound the queue: a strand queues at most one job, and a read holds a permit.
     jobs: VecDeque<Job>,
-    resting: Vec<Thread>,
+    idle: Vec<Thread>,
     /// Counts all threads, busy or idle.
     threads: Reservation,
     /// A thread was woken or started, and has not looked at the queue yet.
-    is_called: bool,
+    is_waking: bool,
 }
 
 impl ThreadPool {
@@ -60,9 +60,9 @@ impl ThreadPool {
             niceness: thread_niceness().map(|own| own + NICER_BY),
             state: Mutex::new(State {
                 jobs: VecDeque::new(),
-                resting: Vec::new(),
+                idle: Vec::new(),
                 threads: Reservation::empty(threads, Holder::NODE),
-                is_called: false,
+                is_waking: false,
             }),
         }))
     }
@@ -77,7 +77,7 @@ impl Threads for ThreadPool {
     fn run(&self, job: Job) {
         let mut state = self.0.state();
         state.jobs.push_back(job);
-        self.0.call(state);
+        self.0.wake_one(state);
     }
 }
 
@@ -87,16 +87,16 @@ impl Shared {
     }
 
     /// Wakes or starts a thread if jobs are queued and no wake-up is pending. Unlocks first, as that thread needs the lock.
-    fn call(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        if state.jobs.is_empty() || state.is_called {
+    fn wake_one(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.jobs.is_empty() || state.is_waking {
             return;
         }
-        if let Some(thread) = state.resting.pop() {
-            state.is_called = true;
+        if let Some(thread) = state.idle.pop() {
+            state.is_waking = true;
             drop(state);
             thread.unpark();
         } else if state.threads.try_grow(1) {
-            state.is_called = true;
+            state.is_waking = true;
             drop(state);
             self.start();
         }
@@ -108,10 +108,10 @@ impl Shared {
         if let Err(error) = thread.spawn(move || shared.work()) {
             tracing::warn!(%error, "cannot start another SQL thread");
             let mut state = self.state();
-            state.is_called = false;
+            state.is_waking = false;
             state.threads.shrink(1);
-            if !state.resting.is_empty() {
-                self.call(state);
+            if !state.idle.is_empty() {
+                self.wake_one(state);
             }
         }
     }
@@ -121,25 +121,25 @@ impl Shared {
             set_thread_niceness(niceness);
         }
         let _entered = self.runtime.enter();
-        let mut called = Some(self.state());
-        while let Some(mut state) = called {
-            state.is_called = false;
+        let mut woken = Some(self.state());
+        while let Some(mut state) = woken {
+            state.is_waking = false;
             while let Some(job) = state.jobs.pop_front() {
-                self.call(state);
+                self.wake_one(state);
                 run(job);
                 state = self.state();
             }
-            called = self.rest(state);
+            woken = self.park_idle(state);
         }
     }
 
     /// Parks this thread until it is woken. `None`: the idle timeout has passed, and the thread must exit.
-    fn rest<'s>(&'s self, mut state: MutexGuard<'s, State>) -> Option<MutexGuard<'s, State>> {
+    fn park_idle<'s>(&'s self, mut state: MutexGuard<'s, State>) -> Option<MutexGuard<'s, State>> {
         let (own, since) = (thread::current().id(), Instant::now());
-        state.resting.push(thread::current());
-        while let Some(at) = state.resting.iter().rposition(|thread| thread.id() == own) {
-            let Some(left) = REST_MAX.checked_sub(since.elapsed()) else {
-                state.resting.remove(at);
+        state.idle.push(thread::current());
+        while let Some(at) = state.idle.iter().rposition(|thread| thread.id() == own) {
+            let Some(left) = IDLE_TIMEOUT.checked_sub(since.elapsed()) else {
+                state.idle.remove(at);
                 state.threads.shrink(1);
                 return None;
             };

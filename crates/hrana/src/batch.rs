@@ -18,7 +18,7 @@ use tidemark_protocol::render::RowShape;
 
 use super::baton::check_expanded;
 use super::classify::{Kind, certainly_reads};
-use super::stream::{Failed, JOURNAL_MODE, NOTHING, Ready, Stop, Stream, wanted};
+use super::stream::{BoundStmt, EMPTY_RESULT, Failed, JOURNAL_MODE, Stop, Stream, apply_want_rows};
 use super::wire::{Batch, Condition, Refusal, Step};
 
 /// The outcome of one step of a batch.
@@ -30,7 +30,7 @@ pub(super) enum Outcome {
     Failed(Refusal),
 }
 
-pub(super) const DONE: Outcome = Outcome::Done(Bytes::from_static(NOTHING.as_bytes()));
+pub(super) const DONE: Outcome = Outcome::Done(Bytes::from_static(EMPTY_RESULT.as_bytes()));
 
 impl From<Result<Bytes, Refusal>> for Outcome {
     fn from(result: Result<Bytes, Refusal>) -> Self {
@@ -120,7 +120,7 @@ fn program(
             bytes += ready.statement.sql.len();
             check_expanded(bytes, stream.gateway.admission.limits()).map(|()| ready)
         });
-        let Ready { kind, statement } = match ready {
+        let BoundStmt { kind, statement } = match ready {
             Ok(ready) => ready,
             Err(refusal) => {
                 program.broken = Some(refusal);
@@ -169,7 +169,7 @@ async fn transact(
     match ran {
         Ok(results) => {
             for (step, result) in steps.into_iter().zip(results) {
-                outcomes[step] = Outcome::Done(wanted(&batch.steps[step].stmt, result));
+                outcomes[step] = Outcome::Done(apply_want_rows(&batch.steps[step].stmt, result));
             }
         }
         Err(Failed {

@@ -64,12 +64,12 @@ pub(super) struct StreamState {
     pub(super) open: Option<Open>,
     /// How to restart the open transaction. Cleared when it first reads or writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) unused: Option<Unused>,
+    pub(super) unused: Option<Restartable>,
 }
 
 /// The steps of a transaction that has not yet read or written. Any leader can replay them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Unused {
+pub(super) struct Restartable {
     pub(super) mode: Mode,
     /// The savepoint statements so far, one per step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -8,7 +8,7 @@ use tidemark_protocol::sql::{TokenKind, tokens};
 /// SQLite's bound on the number of a parameter. One beyond it is refused when it is compiled.
 const PARAMETERS_MAX: usize = 32_766;
 /// The maximum number of parameters recorded per statement. No request can hold more values.
-const NOTED_MAX: usize = 1 << 21;
+const RECORDED_MAX: usize = 1 << 21;
 /// The number of leading tokens that suffice to classify a statement, such as `ROLLBACK TRANSACTION x TO SAVEPOINT y`.
 const HEAD_TOKENS: usize = 8;
 
@@ -55,7 +55,7 @@ pub(super) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
         let mut parameters = Vec::new();
         let rest = tokens.by_ref().take_while(|token| !token.ends_statement);
         for token in std::iter::once(first).chain(rest) {
-            if is_first && token.kind == TokenKind::Parameter && parameters.len() < NOTED_MAX {
+            if is_first && token.kind == TokenKind::Parameter && parameters.len() < RECORDED_MAX {
                 parameter(&mut parameters, token.text);
             }
             if head.len() < HEAD_TOKENS {

@@ -28,7 +28,7 @@ use tidemark_gateway::http::header::BOOKMARK;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::{PathParts, variables};
 use tidemark_gateway::metrics::Route;
-use tidemark_gateway::sql_request::{Probed, probe};
+use tidemark_gateway::sql_request::{ProbeOutcome, probe};
 use tidemark_gateway::transfer::spool;
 use tidemark_gateway::transfer::spool::{SpoolFile, SpoolWriter};
 use tidemark_host::{Deadline, DiskFile, DiskPath};
@@ -46,7 +46,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::address::{addressed, database};
-use super::job::is_of_bookmark;
+use super::job::is_bookmark_error;
 use super::refusal;
 use crate::api::{HranaGateway, Shared};
 
@@ -60,7 +60,7 @@ const EXPORT_MAX: Duration = Duration::from_secs(600);
 const LAST_LINE_WAIT: Duration = Duration::from_secs(1);
 
 const SQL: HeaderValue = HeaderValue::from_static("application/sql");
-const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
+const NO_STORE: HeaderValue = HeaderValue::from_static("private, no-store");
 
 /// How far an export has come.
 #[derive(Default)]
@@ -119,7 +119,7 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
         }
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, SQL);
-        headers.insert(CACHE_CONTROL, NEVER);
+        headers.insert(CACHE_CONTROL, NO_STORE);
         headers.extend(is_held.then(|| (CONTENT_LENGTH, bytes.into())));
         Ok(response)
     };
@@ -219,11 +219,11 @@ async fn catch_up(
         )
         .await
         {
-            Ok(Probed::Here(id, bookmark)) if is_alone => {
+            Ok(ProbeOutcome::Here(id, bookmark)) if is_alone => {
                 return Ok(DumpSource::Stale(id, bookmark));
             }
-            Ok(Probed::Here(id, bookmark)) => return Ok(DumpSource::Fresh(id, bookmark)),
-            Ok(Probed::Forwarded(response)) => return Ok(DumpSource::Forwarded(response)),
+            Ok(ProbeOutcome::Here(id, bookmark)) => return Ok(DumpSource::Fresh(id, bookmark)),
+            Ok(ProbeOutcome::Forwarded(response)) => return Ok(DumpSource::Forwarded(response)),
             Err(failure) => failure,
         };
         if is_alone {
@@ -237,7 +237,7 @@ async fn catch_up(
             continue;
         }
         // The database was restored or recreated since this client saw it. The leader has the newest state.
-        let is_lost = is_of_bookmark(failure.kind);
+        let is_lost = is_bookmark_error(failure.kind);
         if has_bookmark || !is_lost || options.read == ReadContract::FirstPrimary {
             return Err(failure);
         }

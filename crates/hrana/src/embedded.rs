@@ -34,7 +34,7 @@ use tidemark_gateway::transfer::spool::SpoolWriter;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::dump::DumpOutput;
-use tidemark_protocol::embedded::{Pulled, Wanted};
+use tidemark_protocol::embedded::{PullResult, PullTarget};
 use tidemark_protocol::{Failure, FailureKind, Operation, RequestId};
 use tidemark_router::forwarder::Outgoing;
 use tidemark_router::{Attempt, ExtraRetry, Routable};
@@ -47,16 +47,16 @@ use crate::api::{HranaGateway, Shared};
 const HELD_BYTES_MAX: usize = 1 << 20;
 const PAGES: HeaderValue = HeaderValue::from_static("application/octet-stream");
 /// Forbids caching, because the response changes with each write.
-const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
+const NO_STORE: HeaderValue = HeaderValue::from_static("private, no-store");
 
 pub(crate) async fn info(gateway: Shared, path: PathParts, request: Request) -> Response {
-    answer(&gateway, path, request, |_| Ok(Wanted::Generation)).await
+    answer(&gateway, path, request, |_| Ok(PullTarget::Generation)).await
 }
 
 pub(crate) async fn export(gateway: Shared, path: PathParts, request: Request) -> Response {
     let wanted = |parts: &_| {
         let generation = number(parts, "generation")?;
-        Ok(Wanted::File { generation })
+        Ok(PullTarget::File { generation })
     };
     answer(&gateway, path, request, wanted).await
 }
@@ -68,7 +68,7 @@ pub(crate) async fn sync(gateway: Shared, path: PathParts, request: Request) -> 
             return Err(invalid_property("to", format!("{to} is not behind {from}")));
         }
         let generation = number(parts, "generation")?;
-        Ok(Wanted::Frames { generation, from })
+        Ok(PullTarget::Frames { generation, from })
     };
     answer(&gateway, path, request, wanted).await
 }
@@ -90,7 +90,7 @@ async fn answer(
     gateway: &HranaGateway,
     path: PathParts,
     request: Request,
-    wanted: impl FnOnce(&HashMap<String, String>) -> Result<Wanted, Failure>,
+    wanted: impl FnOnce(&HashMap<String, String>) -> Result<PullTarget, Failure>,
 ) -> Response {
     let (head, _) = request.into_parts();
     let caller = &gateway.caller(Route::Hrana, &head);
@@ -130,7 +130,7 @@ struct PullRequest<'r> {
     caller: &'r Caller<'r>,
     head: &'r Parts,
     name: &'r str,
-    wanted: Wanted,
+    wanted: PullTarget,
 }
 
 impl Routable for PullRequest<'_> {
@@ -160,7 +160,7 @@ async fn pull_here(
     gateway: &HranaGateway,
     caller: &Caller<'_>,
     name: &str,
-    wanted: Wanted,
+    wanted: PullTarget,
     options: &RequestOptions,
 ) -> Result<Response, Failure> {
     let database = caller.resolved(name, options)?;
@@ -183,15 +183,15 @@ async fn pull_here(
         return Err(failure);
     }
     let mut response = match pulled? {
-        Pulled::Newest(newest) if wanted == Wanted::Generation => {
+        PullResult::Newest(newest) if wanted == PullTarget::Generation => {
             let body = format!(r#"{{"current_generation":{newest}}}"#);
             envelope::json(StatusCode::OK, Body::from(body))
         }
-        Pulled::Newest(newest) => {
+        PullResult::Newest(newest) => {
             let body = format!(r#"{{"generation":{newest}}}"#);
             envelope::json(StatusCode::BAD_REQUEST, Body::from(body))
         }
-        Pulled::Written => {
+        PullResult::Written => {
             let mut response = match buffer.file {
                 Some(file) => file.finish().sent().await?,
                 None => Response::new(Body::from(buffer.bytes)),
@@ -200,7 +200,7 @@ async fn pull_here(
             response
         }
     };
-    response.headers_mut().insert(CACHE_CONTROL, NEVER);
+    response.headers_mut().insert(CACHE_CONTROL, NO_STORE);
     Ok(response)
 }
 

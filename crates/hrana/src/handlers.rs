@@ -20,7 +20,7 @@ use tidemark_protocol::{Failure, FailureKind};
 use crate::address::{database, refuse_key};
 use crate::api::{HranaGateway, Shared};
 use crate::job::{Job, Reply, Work};
-use crate::v1::{Several, Single, V1Request};
+use crate::v1::{BatchBody, ExecuteBody, V1Request};
 use crate::wire::{Cursor, Pipeline, is_too_large};
 use crate::{baton, refusal, socket};
 
@@ -134,11 +134,11 @@ pub(crate) async fn run(
                 (baton, Work::Cursor(batch))
             }
             Form::Execute => {
-                let Single { stmt } = read(&body.bytes)?;
+                let ExecuteBody { stmt } = read(&body.bytes)?;
                 (None, Work::V1(V1Request::Stmt(stmt)))
             }
             Form::Batch => {
-                let Several { batch } = read(&body.bytes)?;
+                let BatchBody { batch } = read(&body.bytes)?;
                 (None, Work::V1(V1Request::Batch(batch)))
             }
         };

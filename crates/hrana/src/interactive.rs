@@ -18,27 +18,27 @@ use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{Failure, FailureKind, RequestId, Statement};
 use tidemark_router::outcome::await_outcome;
 
-use super::baton::{Open, Unused};
+use super::baton::{Open, Restartable};
 use super::classify::{Kind, only_statement};
 use super::refusal::{of_statement, refusal};
 use super::results::elements;
-use super::stream::{Failed, NOTHING, Ran, Stop, Stream, no_transaction};
+use super::stream::{EMPTY_RESULT, Failed, RunResult, Stop, Stream, no_transaction};
 use super::wire::Refusal;
 
 /// The result of a statement that returns nothing.
-const DONE: Bytes = Bytes::from_static(NOTHING.as_bytes());
+const DONE: Bytes = Bytes::from_static(EMPTY_RESULT.as_bytes());
 /// The most bytes of savepoint statements that a baton carries to restart a transaction that has not read or written.
 const REPEATED_BYTES_MAX: usize = 4 << 10;
 
 impl Stream<'_> {
     pub(super) async fn begin(&mut self, mode: Mode) -> Result<Result<Bytes, Refusal>, Stop> {
         self.state.open = Some(Open(self.transaction_id(), 0));
-        let came = self.step(Action::Begin { mode }).await?;
-        let failure = match came {
+        let result = self.step(Action::Begin { mode }).await?;
+        let failure = match result {
             Ok(StepResult::Answer(answer)) => {
                 self.note_read(&answer);
                 let savepoints = Vec::new();
-                self.state.unused = Some(Unused { mode, savepoints });
+                self.state.unused = Some(Restartable { mode, savepoints });
                 return Ok(Ok(DONE));
             }
             Ok(StepResult::Refused { failure, .. }) | Err(failure) => failure,
@@ -61,7 +61,7 @@ impl Stream<'_> {
         &mut self,
         statements: Vec<Statement>,
         shape: RowShape,
-    ) -> Result<Ran, Stop> {
+    ) -> Result<RunResult, Stop> {
         let count = statements.len();
         let query = self.gateway.statistics.identify(&statements);
         let unused = self.state.unused.clone();
@@ -77,14 +77,14 @@ impl Stream<'_> {
             Ok(StepResult::Ended(EndReason::Committed)) => {
                 let text = "an earlier try of this request committed the transaction; what this statement answered \
                             then is lost";
-                return Ok(Err(whole(refusal("TRANSACTION_COMMITTED", text))));
+                return Ok(Err(general_failure(refusal("TRANSACTION_COMMITTED", text))));
             }
             Ok(StepResult::Ended(over)) => {
                 self.mark_undone();
-                return Ok(Err(whole(of_the_end(over))));
+                return Ok(Err(general_failure(ended_error(over))));
             }
             Ok(StepResult::Refused { failure, is_open }) => (failure, is_open),
-            Ok(StepResult::OutOfOrder | StepResult::Forward(_)) => (used(), false),
+            Ok(StepResult::OutOfOrder | StepResult::Forward(_)) => (baton_reused(), false),
             Err(failure) => (failure, false),
         };
         let failed = self.failed(&failure);
@@ -108,8 +108,10 @@ impl Stream<'_> {
             }
             // The transaction may stay open, so that the client can fix the cause, such as a violated foreign key.
             Ok(StepResult::Refused { failure, is_open }) => (of_statement(&failure), is_open),
-            Ok(StepResult::Ended(over)) => (of_the_end(over), false),
-            Ok(StepResult::OutOfOrder | StepResult::Forward(_)) => (of_statement(&used()), false),
+            Ok(StepResult::Ended(over)) => (ended_error(over), false),
+            Ok(StepResult::OutOfOrder | StepResult::Forward(_)) => {
+                (of_statement(&baton_reused()), false)
+            }
             Err(failure) => {
                 // The commit may have taken effect, so the request must not run again.
                 self.wrote |= failure.kind == FailureKind::Unknown;
@@ -124,9 +126,9 @@ impl Stream<'_> {
 
     /// Runs ROLLBACK, also at the end of a stream.
     pub(super) async fn roll_back(&mut self) -> Result<Result<Bytes, Refusal>, Stop> {
-        let came = self.step(Action::RollBack).await?;
+        let result = self.step(Action::RollBack).await?;
         self.state.open = None;
-        Ok(match came {
+        Ok(match result {
             Ok(StepResult::Ended(EndReason::Committed)) => Err(no_transaction("rollback")),
             // After any other result the transaction no longer exists.
             Ok(_) | Err(_) => Ok(DONE),
@@ -166,15 +168,15 @@ impl Stream<'_> {
         let (Some(unused), Some(open)) = (unused, self.state.open) else {
             return self.step(action).await;
         };
-        let mut came = self.step(action.clone()).await;
-        if matches!(came, Ok(Ok(StepResult::Ended(EndReason::Lost)))) {
-            came = Box::pin(self.begin_again(open, &unused, action)).await;
+        let mut result = self.step(action.clone()).await;
+        if matches!(result, Ok(Ok(StepResult::Ended(EndReason::Lost)))) {
+            result = Box::pin(self.begin_again(open, &unused, action)).await;
         }
-        if came.is_err() {
+        if result.is_err() {
             // Restore the state from before this step, since another node will continue from it.
             (self.state.open, self.state.unused) = (Some(open), Some(unused));
         }
-        came
+        result
     }
 
     /// Replays a transaction that has not yet read or written, then runs `action`. The transaction keeps its id and step numbers, so
@@ -182,7 +184,7 @@ impl Stream<'_> {
     async fn begin_again(
         &mut self,
         Open(transaction, _): Open,
-        unused: &Unused,
+        unused: &Restartable,
         action: Action,
     ) -> Result<Result<StepResult, Failure>, Stop> {
         let savepoints = unused.savepoints.iter().map(|sql| {
@@ -221,8 +223,8 @@ impl Stream<'_> {
         let has_begun = std::mem::replace(&mut self.is_mid_step, true);
         let begins = matches!(step.action, Action::Begin { .. });
         let rolls_back = matches!(step.action, Action::RollBack);
-        let came = await_outcome(deadline.limit, self.caller.step(step)).await;
-        match came {
+        let result = await_outcome(deadline.limit, self.caller.step(step)).await;
+        match result {
             Ok(StepResult::Forward(why)) if !self.wrote => {
                 self.is_mid_step = has_begun;
                 Err(Stop::Forward(why))
@@ -231,10 +233,12 @@ impl Stream<'_> {
             // Another request has taken this step, and continues the transaction.
             Ok(StepResult::OutOfOrder) => {
                 self.is_mid_step = false;
-                Err(Stop::Failed(used()))
+                Err(Stop::Failed(baton_reused()))
             }
-            Err(failure) if self.has_left(&failure) && !self.wrote => Err(Stop::Failed(failure)),
-            Err(failure) if self.has_left(&failure) && !rolls_back => {
+            Err(failure) if self.may_have_moved(&failure) && !self.wrote => {
+                Err(Stop::Failed(failure))
+            }
+            Err(failure) if self.may_have_moved(&failure) && !rolls_back => {
                 self.state.open.take_if(|_| begins);
                 Err(Stop::Moved(Vec::new()))
             }
@@ -242,15 +246,15 @@ impl Stream<'_> {
             Err(failure) if failure.kind == FailureKind::Unavailable && !self.wrote => {
                 Err(Stop::Failed(failure))
             }
-            came => {
+            result => {
                 let was_taken = matches!(
-                    came,
+                    result,
                     Ok(StepResult::Answer(_) | StepResult::Refused { is_open: true, .. })
                 );
                 if was_taken && !begins {
                     self.state.open = Some(Open(transaction, number + 1));
                 }
-                Ok(came)
+                Ok(result)
             }
         }
     }
@@ -270,7 +274,7 @@ impl Stream<'_> {
 }
 
 /// Records a savepoint statement in `unused`. Returns `None` for anything else, as the transaction then cannot be replayed.
-fn still_unused(mut unused: Unused, statements: &[Statement]) -> Option<Unused> {
+fn still_unused(mut unused: Restartable, statements: &[Statement]) -> Option<Restartable> {
     let [Statement { sql, .. }] = statements else {
         return None;
     };
@@ -282,7 +286,7 @@ fn still_unused(mut unused: Unused, statements: &[Statement]) -> Option<Unused> 
     Some(unused)
 }
 
-fn whole(refusal: Refusal) -> Failed {
+fn general_failure(refusal: Refusal) -> Failed {
     Failed {
         refusal,
         statement: None,
@@ -290,7 +294,7 @@ fn whole(refusal: Refusal) -> Failed {
     }
 }
 
-fn of_the_end(over: EndReason) -> Refusal {
+fn ended_error(over: EndReason) -> Refusal {
     match over {
         EndReason::Committed => refusal(
             "TRANSACTION_COMMITTED",
@@ -315,6 +319,6 @@ fn of_the_end(over: EndReason) -> Refusal {
     }
 }
 
-fn used() -> Failure {
+fn baton_reused() -> Failure {
     Failure::bad_request("Received a baton that has already been used")
 }

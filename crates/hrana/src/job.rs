@@ -22,7 +22,7 @@ use super::address::addressed;
 use super::baton::{self, Baton};
 use super::classify::{Kind, certainly_reads, only_statement};
 use super::refusal::refusal;
-use super::remainder;
+use super::resume_after_move;
 use super::run_requests::{cursor_answer, perform, pipeline_answer, write};
 use super::stream::{Stop, Stream};
 use super::v1::{self, V1Request};
@@ -121,7 +121,9 @@ impl Routable for RoutedJob<'_> {
                 }
                 // The database was recreated or restored. The client did not request this bookmark, so retry without it.
                 Err(Stop::Failed(failure))
-                    if !has_bookmark && self.trusts_bookmarks && is_of_bookmark(failure.kind) =>
+                    if !has_bookmark
+                        && self.trusts_bookmarks
+                        && is_bookmark_error(failure.kind) =>
                 {
                     cache.forget(key);
                     self.trusts_bookmarks = false;
@@ -153,7 +155,7 @@ impl Routable for RoutedJob<'_> {
         Some(ExtraRetry::HereIfElected)
     }
 
-    fn suits_a_copy(&self, options: &RequestOptions) -> bool {
+    fn replica_can_answer(&self, options: &RequestOptions) -> bool {
         matches!(
             options.freshness,
             Freshness::Any | Freshness::MaxStaleness(_)
@@ -276,11 +278,14 @@ impl Job<'_> {
         let mut response = match self.work {
             Work::Message(request) => {
                 let result = match perform(stream, request).await {
-                    Err(Stop::Moved(done)) => {
-                        Box::pin(remainder::of_requests(self, stream, (request, done), &[]))
-                            .await
-                            .remove(0)
-                    }
+                    Err(Stop::Moved(done)) => Box::pin(resume_after_move::of_requests(
+                        self,
+                        stream,
+                        (request, done),
+                        &[],
+                    ))
+                    .await
+                    .remove(0),
                     result => result?,
                 };
                 let (seen, state) = (stream.seen, stream.state.clone());
@@ -318,7 +323,7 @@ fn steps(request: &wire::Request) -> usize {
     }
 }
 
-pub(super) fn is_of_bookmark(kind: FailureKind) -> bool {
+pub(super) fn is_bookmark_error(kind: FailureKind) -> bool {
     matches!(kind, FailureKind::BadBookmark | FailureKind::LostBookmark)
 }
 

@@ -102,7 +102,7 @@ pub(super) fn of_request(failure: &Failure) -> Response {
 }
 
 /// Builds the error response to a request that consisted of a single statement.
-pub(super) fn alone(refused: &Refusal) -> Response {
+pub(super) fn single_statement(refused: &Refusal) -> Response {
     let failure = Failure::new(FailureKind::Sql, refused.message.as_str());
     let body = body(&refused.message, &refused.code);
     envelope::refused(envelope::status(&failure), body, &failure)

@@ -45,7 +45,7 @@ pub(super) fn parts(result: &Bytes) -> Parts<'_> {
 }
 
 /// Updates the counters from a replayed answer, which lacks the connection's state and the changes made by triggers and foreign keys.
-pub(super) fn count_again(counters: &mut Counters, results: &Bytes) {
+pub(super) fn replay_counters(counters: &mut Counters, results: &Bytes) {
     /// A statement's result, or the totals of a script.
     #[derive(Deserialize)]
     struct Counted {

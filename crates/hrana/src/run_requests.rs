@@ -11,7 +11,7 @@ use tidemark_gateway::http::envelope;
 use super::batch::Outcome;
 use super::job::Job;
 use super::refusal::refusal;
-use super::remainder;
+use super::resume_after_move;
 use super::stream::{Stop, Stream};
 use super::wire::{Batch, Refusal, Request};
 use super::{batch, baton, results};
@@ -44,8 +44,13 @@ pub(super) async fn pipeline_answer(
             match perform(stream, request).await {
                 Err(Stop::Moved(done)) => {
                     let later = &requests[at + 1..];
-                    elsewhere =
-                        Box::pin(remainder::of_requests(job, stream, (request, done), later)).await;
+                    elsewhere = Box::pin(resume_after_move::of_requests(
+                        job,
+                        stream,
+                        (request, done),
+                        later,
+                    ))
+                    .await;
                     elsewhere.reverse();
                     elsewhere.pop().expect("each request has a result")
                 }
@@ -156,7 +161,7 @@ pub(super) async fn cursor_answer(
     stream: &mut Stream<'_>,
     batch: &Batch,
 ) -> Result<Response, Stop> {
-    let outcomes = remainder::whole_batch(job, stream, batch, &[]).await?;
+    let outcomes = resume_after_move::whole_batch(job, stream, batch, &[]).await?;
     let baton = baton::write(stream.seen.as_ref(), &stream.state);
     let mut body = br#"{"baton":"#.to_vec();
     write(&mut body, &baton);

@@ -22,7 +22,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
-use tidemark_gateway::http::admission::cut_off;
+use tidemark_gateway::http::admission::memory_failure;
 use tidemark_gateway::http::sockets::LIBSQL_BYTES;
 use tidemark_gateway::http::web_socket::{
     HELLO_WAIT, Refused, SEND_WAIT, Socket, Upgrade, close, fragment,
@@ -197,7 +197,7 @@ fn explain(error: &SocketError) -> Option<Message> {
         Some(close(CloseCode::Invalid, "the message is not UTF-8"))
     } else if matches!(error, SocketError::Protocol(_)) {
         Some(close(CloseCode::Protocol, &error.to_string()))
-    } else if let Some(failure) = cut_off(error) {
+    } else if let Some(failure) = memory_failure(error) {
         Some(close(CloseCode::Again, &failure.message))
     } else if let SocketError::Io(error) = error {
         let ours = error.get_ref()?.downcast_ref::<Refused>()?;

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use md5::{Digest, Md5};
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::sql_request::{has_shape, other_request};
-use tidemark_protocol::dump::EndCheck;
+use tidemark_gateway::sql_request::{has_shape, reused_request_id};
+use tidemark_protocol::dump::TruncationCheck;
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::node::{Answer, Executed, Rules};
 use tidemark_protocol::render::{AnswerLimit, RowShape};
@@ -29,15 +29,15 @@ use super::batch::{DONE, Outcome};
 use super::baton::{Open, StreamState};
 use super::classify::{Kind, only_statement, statements};
 use super::refusal::{of_statement, refusal};
-use super::remainder::statements_done;
-use super::results::{count_again, elements, without_rows};
+use super::results::{elements, replay_counters, without_rows};
+use super::resume_after_move::statements_done;
 use super::savepoints::Step;
 use super::wire::{Refusal, Stmt, Text};
 use crate::api::HranaGateway;
 use crate::bookmark_cache::newer;
 
 /// The zeroed counters that end the result of a statement that the gateway handles. Some clients require all of them.
-macro_rules! no_figures {
+macro_rules! zero_counters {
     () => {
         concat!(
             r#""affected_row_count":0,"last_insert_rowid":null,"replication_index":null,"#,
@@ -47,11 +47,11 @@ macro_rules! no_figures {
 }
 
 /// The result of a statement that has none, such as BEGIN.
-pub(super) const NOTHING: &str = concat!(r#"{"cols":[],"rows":[],"#, no_figures!());
+pub(super) const EMPTY_RESULT: &str = concat!(r#"{"cols":[],"rows":[],"#, zero_counters!());
 /// The fixed result of `PRAGMA journal_mode`, whichever mode it requests.
 pub(super) const JOURNAL_MODE: &str = concat!(
     r#"{"cols":[{"name":"journal_mode","decltype":null}],"rows":[[{"type":"text","value":"wal"}]],"#,
-    no_figures!(),
+    zero_counters!(),
 );
 /// The description of a statement that the gateway handles itself.
 const COMMAND: &str = r#"{"params":[],"cols":[],"is_explain":false,"is_readonly":true}"#;
@@ -68,7 +68,7 @@ pub(super) enum Stop {
     Forward(Why),
     /// Nothing happened, and the whole request fails.
     Failed(Failure),
-    /// The database moved to another cell after this request wrote, so [`super::remainder`] must finish the request. Holds the
+    /// The database moved to another cell after this request wrote, so [`super::resume_after_move`] must finish the request. Holds the
     /// outcomes so far of the current batch or sequence.
     Moved(Vec<Outcome>),
 }
@@ -84,7 +84,7 @@ impl Stop {
 }
 
 /// The results of statements that were submitted together.
-pub(super) type Ran = Result<Vec<Bytes>, Failed>;
+pub(super) type RunResult = Result<Vec<Bytes>, Failed>;
 
 /// The failure of statements that were submitted together.
 pub(super) struct Failed {
@@ -95,7 +95,7 @@ pub(super) struct Failed {
     pub(super) is_unknown: bool,
 }
 
-pub(super) struct Ready {
+pub(super) struct BoundStmt {
     pub(super) kind: Kind,
     pub(super) statement: Statement,
 }
@@ -149,10 +149,10 @@ impl<'r> Stream<'r> {
     }
 
     /// Classifies a statement and binds its arguments, without running it.
-    pub(super) fn ready(&self, stmt: &Stmt) -> Result<Ready, Refusal> {
+    pub(super) fn ready(&self, stmt: &Stmt) -> Result<BoundStmt, Refusal> {
         let sql = self.sql(&stmt.text)?;
-        let one = only_statement(sql).map_err(not_one)?;
-        Ok(Ready {
+        let one = only_statement(sql).map_err(wrong_count)?;
+        Ok(BoundStmt {
             kind: one.kind,
             statement: Statement {
                 sql: sql.to_owned(),
@@ -176,14 +176,14 @@ impl<'r> Stream<'r> {
     pub(super) async fn execute(
         &mut self,
         stmt: &Stmt,
-        ready: Result<Ready, Refusal>,
+        ready: Result<BoundStmt, Refusal>,
     ) -> Result<Result<Bytes, Refusal>, Stop> {
-        let Ready { kind, statement } = match ready {
+        let BoundStmt { kind, statement } = match ready {
             Ok(ready) => ready,
             Err(refusal) => return Ok(Err(refusal)),
         };
         let done = self.perform(kind, statement).await?;
-        Ok(done.map(|result| wanted(stmt, result)))
+        Ok(done.map(|result| apply_want_rows(stmt, result)))
     }
 
     async fn perform(
@@ -222,7 +222,7 @@ impl<'r> Stream<'r> {
                 ran.map(|mut results| results.remove(0))
                     .map_err(|failed| failed.refusal)
             }
-            Kind::Begin(_) if is_open => Err(begun_before()),
+            Kind::Begin(_) if is_open => Err(nested_begin()),
             Kind::Begin(mode) if !self.state.may_begin(mode) => {
                 let text = "SQLite error: attempt to write a readonly database";
                 Err(refusal("SQLITE_READONLY", text))
@@ -231,14 +231,14 @@ impl<'r> Stream<'r> {
             Kind::Commit if is_open => self.commit().await?,
             Kind::Commit => Err(no_transaction("commit")),
             Kind::Rollback if is_open => self.roll_back().await?,
-            Kind::Rollback if rolled_back => Ok(known(NOTHING)),
+            Kind::Rollback if rolled_back => Ok(known(EMPTY_RESULT)),
             Kind::Rollback => Err(no_transaction("rollback")),
             Kind::ForeignKeys(enforced) => {
                 // SQLite ignores `PRAGMA foreign_keys` within a transaction.
                 if !is_open {
                     self.state.keyless = !enforced;
                 }
-                Ok(known(NOTHING))
+                Ok(known(EMPTY_RESULT))
             }
             Kind::JournalMode => Ok(known(JOURNAL_MODE)),
         })
@@ -268,7 +268,7 @@ impl<'r> Stream<'r> {
             self.state.undone = false;
         }
         Some(if kind == Kind::Rollback {
-            Ok(NOTHING)
+            Ok(EMPTY_RESULT)
         } else {
             Err(refusal("TRANSACTION_CLOSED", text))
         })
@@ -280,7 +280,7 @@ impl<'r> Stream<'r> {
             Ok(sql) => sql.to_owned(),
             Err(refusal) => return Ok(Err(refusal)),
         };
-        if let Err(cut) = EndCheck::text(&sql) {
+        if let Err(cut) = TruncationCheck::text(&sql) {
             return Ok(Err(refusal("SQL_PARSE_ERROR", cut.to_string())));
         }
         if self.state.open.is_some() || self.is_interrupted() || statements_done(self).is_some() {
@@ -292,7 +292,7 @@ impl<'r> Stream<'r> {
         for one in statements(&sql) {
             match one.kind {
                 Kind::Plain => has_work = true,
-                Kind::Begin(_) if open => return Ok(Err(begun_before())),
+                Kind::Begin(_) if open => return Ok(Err(nested_begin())),
                 Kind::Begin(Mode::Read) => return self.one_by_one(&sql).await,
                 Kind::Begin(_) => open = true,
                 Kind::Commit if !open => return Ok(Err(no_transaction("commit"))),
@@ -343,7 +343,7 @@ impl<'r> Stream<'r> {
         };
         let known = match only_statement(sql) {
             Ok(one) => one.kind,
-            Err(count) => return Ok(Err(not_one(count))),
+            Err(count) => return Ok(Err(wrong_count(count))),
         };
         if known == Kind::JournalMode {
             return Ok(Ok(Bytes::from_static(JOURNAL_MODE_DESCRIBED.as_bytes())));
@@ -376,7 +376,7 @@ impl<'r> Stream<'r> {
         &mut self,
         statements: Vec<Statement>,
         shape: RowShape,
-    ) -> Result<Ran, Stop> {
+    ) -> Result<RunResult, Stop> {
         self.submit(statements, shape, Rules::Request).await
     }
 
@@ -385,7 +385,7 @@ impl<'r> Stream<'r> {
         statements: Vec<Statement>,
         shape: RowShape,
         rules: Rules,
-    ) -> Result<Ran, Stop> {
+    ) -> Result<RunResult, Stop> {
         if self.bytes > ANSWER_BYTES_MAX {
             let max = ANSWER_BYTES_MAX;
             let failure = Failure::from(AnswerLimit::Bytes { max });
@@ -411,10 +411,10 @@ impl<'r> Stream<'r> {
                 self.note(&answer);
                 let is_script = rules == Rules::Script;
                 if answer.repeated && !is_script && !has_shape(&answer.results, shape) {
-                    return Ok(Err(self.failed(&other_request())));
+                    return Ok(Err(self.failed(&reused_request_id())));
                 }
                 if answer.repeated {
-                    count_again(&mut self.state.counters, &answer.results);
+                    replay_counters(&mut self.state.counters, &answer.results);
                 }
                 if is_script {
                     return Ok(Ok(Vec::new()));
@@ -422,7 +422,7 @@ impl<'r> Stream<'r> {
                 let mut results = elements(&answer.results, count);
                 if results.is_empty() {
                     // An earlier try took effect, and its answer was too long to keep.
-                    results = vec![Bytes::from_static(NOTHING.as_bytes()); count];
+                    results = vec![Bytes::from_static(EMPTY_RESULT.as_bytes()); count];
                 }
                 Ok(Ok(results))
             }
@@ -433,10 +433,10 @@ impl<'r> Stream<'r> {
                 Ok(Err(self.failed(&failure)))
             }
             // Continue in the database's new cell, unless a BEGIN was refused: the baton cannot carry that state.
-            Err(failure) if self.wrote && !self.not_begun && self.has_left(&failure) => {
+            Err(failure) if self.wrote && !self.not_begun && self.may_have_moved(&failure) => {
                 Err(Stop::Moved(Vec::new()))
             }
-            Err(failure) if self.wrote || is_of_a_statement(failure.kind) => {
+            Err(failure) if self.wrote || is_statement_error(failure.kind) => {
                 // The statements may have taken effect, so the request must not run again.
                 self.wrote |= failure.kind == FailureKind::Unknown;
                 Ok(Err(self.failed(&failure)))
@@ -446,7 +446,7 @@ impl<'r> Stream<'r> {
     }
 
     /// Whether a failure may mean that another cell has the database now.
-    pub(super) fn has_left(&self, failure: &Failure) -> bool {
+    pub(super) fn may_have_moved(&self, failure: &Failure) -> bool {
         failure.kind == FailureKind::NoDatabase && self.gateway.directory.has_cells()
     }
 
@@ -510,7 +510,7 @@ impl Drop for Stream<'_> {
 }
 
 /// Refuses a text that has `count` statements where one is expected.
-fn not_one(count: usize) -> Refusal {
+fn wrong_count(count: usize) -> Refusal {
     if count == 0 {
         return refusal("SQL_NO_STATEMENT", "the text has no statement");
     }
@@ -519,7 +519,7 @@ fn not_one(count: usize) -> Refusal {
 }
 
 /// Drops the rows of a result if the statement has `want_rows: false`.
-pub(super) fn wanted(stmt: &Stmt, result: Bytes) -> Bytes {
+pub(super) fn apply_want_rows(stmt: &Stmt, result: Bytes) -> Bytes {
     match stmt.want_rows {
         Some(false) => without_rows(&result),
         _ => result,
@@ -527,7 +527,7 @@ pub(super) fn wanted(stmt: &Stmt, result: Bytes) -> Bytes {
 }
 
 /// Whether a failure concerns the statements, rather than the node or the database.
-fn is_of_a_statement(kind: FailureKind) -> bool {
+fn is_statement_error(kind: FailureKind) -> bool {
     matches!(
         kind,
         FailureKind::Sql | FailureKind::TooLarge | FailureKind::Deadline
@@ -535,7 +535,7 @@ fn is_of_a_statement(kind: FailureKind) -> bool {
 }
 
 /// Returns SQLite's error for a nested BEGIN.
-fn begun_before() -> Refusal {
+fn nested_begin() -> Refusal {
     let text = "SQLite error: cannot start a transaction within a transaction";
     refusal("SQLITE_UNKNOWN", text)
 }

@@ -10,20 +10,20 @@ use tidemark_gateway::http::envelope;
 
 use super::job::Job;
 use super::refusal;
-use super::remainder::whole_batch;
+use super::resume_after_move::whole_batch;
 use super::run_requests::batch_result;
 use super::stream::{Stop, Stream};
 use super::wire::{Batch, Request, Stmt};
 
 /// The body of `execute`.
 #[derive(Deserialize)]
-pub(super) struct Single {
+pub(super) struct ExecuteBody {
     pub(super) stmt: Stmt,
 }
 
 /// The body of `batch`.
 #[derive(Deserialize)]
-pub(super) struct Several {
+pub(super) struct BatchBody {
     pub(super) batch: Batch,
 }
 
@@ -56,6 +56,6 @@ pub(super) async fn answer(
             let body = [br#"{"result":"#.as_slice(), &result, b"}"].concat();
             envelope::json(StatusCode::OK, Body::from(body))
         }
-        Err(refused) => refusal::alone(&refused),
+        Err(refused) => refusal::single_statement(&refused),
     })
 }

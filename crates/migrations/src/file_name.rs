@@ -87,7 +87,7 @@ impl FileName {
     pub fn of(path: &str) -> Option<Self> {
         let (folders, file) = path.rsplit_once('/').unwrap_or(("", path));
         let (stem, extension) = file.rsplit_once('.')?;
-        let stem = without_mark_after_down(stem);
+        let stem = strip_copy_suffix(stem);
         let lower = stem.to_ascii_lowercase();
         let has_part = |words: &[&str]| lower.split('.').skip(1).any(|it| words.contains(&it));
         let flyway = flyway_letter(stem);
@@ -101,7 +101,7 @@ impl FileName {
             || folders
                 .to_ascii_lowercase()
                 .split('/')
-                .any(|it| DOWN.contains(&without_mark_after_down(it)))
+                .any(|it| DOWN.contains(&strip_copy_suffix(it)))
         {
             (Kind::Down, stem)
         } else if let Some(letter) = flyway {
@@ -118,14 +118,14 @@ impl FileName {
         let words = rest.split(|it: char| !it.is_alphanumeric());
         let words = words.filter(|word| !word.is_empty());
         let is_down = |word: &&str| DOWN.contains(word);
-        let tells = |word: &&str| !UP.contains(word) && !is_down(word);
+        let is_descriptive = |word: &&str| !UP.contains(word) && !is_down(word);
         Some(Self {
             path: path.to_owned(),
             kind,
             version,
             down_words: words.clone().take_while(is_down).count()
                 + words.clone().rev().take_while(is_down).count(),
-            words: words.filter(tells).map(str::to_owned).collect(),
+            words: words.filter(is_descriptive).map(str::to_owned).collect(),
         })
     }
 
@@ -189,8 +189,9 @@ impl FileName {
         // Any non-letter suffix after a whole `1_name.up` or `1_name.down` marks a copy: no real migration is named so.
         let has_direction = matches!(original.kind, Kind::Up | Kind::Down);
         let is_free = has_direction && original.is_at_top();
-        let is_addition =
-            |rest: &str| is_copy_mark(rest) || (is_free && !rest.starts_with(char::is_alphabetic));
+        let is_addition = |rest: &str| {
+            is_copy_suffix(rest) || (is_free && !rest.starts_with(char::is_alphabetic))
+        };
         let is_alike = |(own, other): (&str, &str)| match own.strip_prefix(other) {
             Some(rest) => rest.is_empty() || is_addition(rest),
             None => own.strip_prefix("Copy of ") == Some(other),
@@ -208,7 +209,7 @@ impl FileName {
 }
 
 /// Whether the end of a name is like ` - Copy` in any language, ` (1)`, ` 2`, `_copy2`, `.old`, `_LOCAL_123` or `-DESKTOP-AB12`.
-fn is_copy_mark(end: &str) -> bool {
+fn is_copy_suffix(end: &str) -> bool {
     let is_filler = |it: char| it.is_ascii_digit() || " _-.".contains(it);
     let word = end.trim_matches(is_filler).to_lowercase();
     let beginnings = [" - ", " – ", " — ", " (", "("];
@@ -226,11 +227,11 @@ fn is_copy_mark(end: &str) -> bool {
 }
 
 /// Turns `1_name.down - Copy` into `1_name.down`. The copy is a down migration too, even if its original is gone.
-fn without_mark_after_down(name: &str) -> &str {
+fn strip_copy_suffix(name: &str) -> &str {
     let lower = name.to_ascii_lowercase();
     let found = DOWN.iter().flat_map(|word| lower.match_indices(*word));
     let ends = found.map(|(start, word)| start + word.len());
-    let end = ends.filter(|end| is_copy_mark(&name[*end..])).min();
+    let end = ends.filter(|end| is_copy_suffix(&name[*end..])).min();
     &name[..end.unwrap_or(name.len())]
 }
 

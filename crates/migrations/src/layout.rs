@@ -21,13 +21,13 @@ const DATE_MIN: u128 = 2000;
 #[derive(Debug)]
 pub struct Layout {
     /// The migrations in their order.
-    pub migrations: Vec<Member>,
+    pub migrations: Vec<MigrationFile>,
     /// The SQL files that are not run, grouped by reason.
     pub left_out: BTreeMap<&'static str, Vec<String>>,
 }
 
 #[derive(Debug)]
-pub struct Member {
+pub struct MigrationFile {
     pub file: FileName,
     /// The migration's name in the migrations table.
     pub name: String,
@@ -40,7 +40,7 @@ pub struct Member {
 }
 
 /// The folder's files and the database's applied migrations, from which the layout is computed.
-struct Survey<'a> {
+struct FolderScan<'a> {
     folder: &'a Folder,
     recorded: &'a [&'a str],
     /// What Tidemark or Flyway has applied.
@@ -63,10 +63,10 @@ impl Layout {
         recorded: &[&str],
         by_flyway: &[FileName],
     ) -> anyhow::Result<Self> {
-        let survey = Survey::new(folder, recorded, by_flyway)?;
+        let scan = FolderScan::new(folder, recorded, by_flyway)?;
         let (mut files, mut left_out) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
-        for file in &survey.files {
-            match survey.reason_to_leave_out(file) {
+        for file in &scan.files {
+            match scan.reason_to_leave_out(file) {
                 Some(reason) => left_out.entry(reason).or_default().push(file.path.clone()),
                 None => files.push(file),
             }
@@ -74,7 +74,7 @@ impl Layout {
         ensure!(
             !files.is_empty()
                 || left_out.is_empty()
-                || survey.of_flyway('B').any(FileName::is_at_top),
+                || scan.of_flyway('B').any(FileName::is_at_top),
             "no file in '{}' is a migration: name the folder that has them with --dir. It has {}",
             folder.path.display(),
             left_out
@@ -83,18 +83,18 @@ impl Layout {
                 .collect::<Vec<_>>()
                 .join(", ")
         );
-        let journal = survey.journal()?;
+        let journal = scan.journal()?;
         let place = |file: &FileName| journal.iter().position(|path| *path == file.path);
         if files.iter().all(|file| place(file).is_some()) {
             files.sort_by_key(|file| place(file));
         }
         let mut migrations = Vec::new();
         for (index, file) in files.iter().copied().enumerate() {
-            migrations.push(Member {
-                name: survey.recorded_name(file)?,
-                earlier_runs: survey.earlier_runs(file),
-                objection: survey.objection(file, &files[..index], &files, &journal),
-                is_out_of_reach: survey.is_out_of_reach(file),
+            migrations.push(MigrationFile {
+                name: scan.recorded_name(file)?,
+                earlier_runs: scan.earlier_runs(file),
+                objection: scan.objection(file, &files[..index], &files, &journal),
+                is_out_of_reach: scan.is_out_of_reach(file),
                 file: file.clone(),
             });
         }
@@ -105,7 +105,7 @@ impl Layout {
     }
 }
 
-impl<'a> Survey<'a> {
+impl<'a> FolderScan<'a> {
     fn new(
         folder: &'a Folder,
         recorded: &'a [&'a str],

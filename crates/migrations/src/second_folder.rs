@@ -25,7 +25,7 @@ const CHANGE_SCHEMA: [&str; 2] = ["alter", "create"];
 
 /// Recorded names, each with the other folder that has a file of that name.
 #[derive(Default, Debug)]
-pub struct Shared {
+pub struct SharedNames {
     /// Names that were applied from the other folder.
     pub theirs: BTreeMap<String, PathBuf>,
     /// Records that may also be the earlier name of a pending file.
@@ -36,7 +36,7 @@ pub struct Shared {
     pub namesakes: BTreeMap<String, PathBuf>,
 }
 
-impl Shared {
+impl SharedNames {
     pub fn is_empty(&self) -> bool {
         let all = [&self.theirs, &self.in_doubt, &self.clashes, &self.namesakes];
         all.into_iter().all(BTreeMap::is_empty)
@@ -44,8 +44,8 @@ impl Shared {
 }
 
 /// Finds the recorded names for which another folder than `own` has a file.
-pub fn records(own: &Folder, recorded: &[&str]) -> anyhow::Result<Shared> {
-    let mut found = Shared::default();
+pub fn records(own: &Folder, recorded: &[&str]) -> anyhow::Result<SharedNames> {
+    let mut found = SharedNames::default();
     let files = own.files()?;
     let is_own = |name: &str| files.iter().any(|it| it.path == name);
     let Some(first) = recorded.first() else {

@@ -32,7 +32,7 @@ const FILLERS: [&str; 21] = [
 /// Followed by a description, these words may describe the migration itself instead of how to undo it.
 const AMBIGUOUS: [&str; 3] = ["downgrade", "reverse", "revert"];
 /// A heading with only such a description, as in `-- Down: none`, means that no down section follows.
-const DENIALS: [&str; 7] = [
+const NO_UNDO: [&str; 7] = [
     "irreversible",
     "n/a",
     "none",
@@ -134,7 +134,7 @@ pub fn up(text: &str) -> anyhow::Result<Up> {
             Some(Mark::DescribedDown | Mark::Rollback)
                 if is_note(piece, rest) && only_adds(&text) => {}
             Some(mark @ (Mark::PlainDown | Mark::DescribedDown | Mark::Rollback)) => ensure!(
-                !is_up || !heads_sql(mark, rest),
+                !is_up || !is_followed_by_sql(mark, rest),
                 "the SQL below line {line} seems to undo the migration: mark the parts with `-- migrate:up` and \
                  `-- migrate:down`, or reword the comment"
             ),
@@ -220,7 +220,7 @@ fn only_adds(sql: &str) -> bool {
 
 /// Whether statements follow a heading. Commented-out SQL ends the heading's section, except for `-- Down`, which some tools treat as
 /// a directive.
-fn heads_sql(heading: Mark, rest: &[Piece<'_>]) -> bool {
+fn is_followed_by_sql(heading: Mark, rest: &[Piece<'_>]) -> bool {
     let may_end = heading != Mark::PlainDown;
     let decides = |piece: &&Piece<'_>| piece.has_sql || (may_end && has_statement(piece.text));
     rest.iter().find(decides).is_some_and(|piece| piece.has_sql)
@@ -317,7 +317,7 @@ impl Mark {
         let is_tools = ["+goose", "+migrate", "migrate:up", "migrate:down"].contains(&first)
             || (words.len() == 2
                 && (first == "migrate:" || (first.starts_with('+') && first != "+")));
-        let undoes = may_be_heading && announces_undoing(text) && !has_statement(comment);
+        let undoes = may_be_heading && is_undo_heading(text) && !has_statement(comment);
         let rollback = undoes.then_some(Self::Rollback);
         Some(match words[..] {
             _ if comment.starts_with("/*") => return rollback,
@@ -340,14 +340,16 @@ impl Mark {
                 Self::PlainDown
             }
             ["up", ..] if is_described(text, "up") => Self::PlainUp,
-            ["down", ..] if is_described(text, "down") && !denies(text) => Self::DescribedDown,
+            ["down", ..] if is_described(text, "down") && !means_no_undo(text) => {
+                Self::DescribedDown
+            }
             _ => return rollback,
         })
     }
 }
 
 /// Whether a comment is a heading such as `To roll back:` or `Undo (by hand)`, and not a sentence with such a word.
-fn announces_undoing(text: &str) -> bool {
+fn is_undo_heading(text: &str) -> bool {
     let text = text.replace("roll back", "rollback").replace(" - ", ":");
     let text = text.replace(" for ", ":");
     let is_filler =
@@ -365,13 +367,13 @@ fn announces_undoing(text: &str) -> bool {
         .split(is_sign)
         .filter(|it| !is_filler(it))
         .peekable();
-    words.peek().is_some() && words.all(is_undo) && !denies(text)
+    words.peek().is_some() && words.all(is_undo) && !means_no_undo(text)
 }
 
-fn denies(text: &str) -> bool {
+fn means_no_undo(text: &str) -> bool {
     let description = text.split_once(':').map_or("", |(_, rest)| rest);
     let description = description.trim_matches([' ', '.']);
-    DENIALS.contains(&description)
+    NO_UNDO.contains(&description)
         || (description.starts_with("restore") && description.ends_with("backup"))
 }
 

@@ -19,7 +19,7 @@ use tidemark_protocol::{
 use tokio::time::timeout;
 
 use crate::incoming::check_size;
-use crate::moves::{ASK_EVERY, Leader, Moves, Stage, not_leading};
+use crate::moves::{Leader, Moves, POLL_EVERY, Stage, not_leading};
 
 const CANCELLED: &str = "the move was cancelled";
 
@@ -190,7 +190,7 @@ impl Leader {
             return Err(Failure::bad_request(text));
         }
         // The attempt is durable already. Wait briefly, only so that the status can include the target's response.
-        let wait = ASK_EVERY.min(deadline.remaining() / 2);
+        let wait = POLL_EVERY.min(deadline.remaining() / 2);
         let answered = timeout(wait, self.first_answer(row.target)).await;
         let status = self
             .status(entry, answered.ok().flatten().or(Some(row)))
@@ -264,7 +264,7 @@ impl Leader {
         let other = other.filter(|row| row.state == RowState::Leaving);
         other.map(|row| (row, false)).ok_or_else(|| {
             let text = format!("{LEAVING_MAX} databases wait to leave this cell, which is the most: try again later");
-            Failure::overloaded(text).retry_after(ASK_EVERY)
+            Failure::overloaded(text).retry_after(POLL_EVERY)
         })
     }
 

@@ -21,7 +21,7 @@ pub trait MovableCopies: Debug + Send + Sync + 'static {
     async fn requests(&self, database: LocalId) -> Result<TableSnapshot, Failure>;
 
     /// Waits until all earlier writes are committed, and keeps later ones waiting.
-    async fn hold(&self, term: Term, database: LocalId) -> Result<Held, Failure>;
+    async fn hold(&self, term: Term, database: LocalId) -> Result<HeldDatabase, Failure>;
 
     /// Commits a record. It changes nothing unless its base is the committed position. After `FailureKind::Unavailable` it is
     /// certainly not committed. `FailureKind::TooLarge` means that the voters lack disk space. A move's last round cannot be
@@ -43,7 +43,7 @@ pub trait MovableCopies: Debug + Send + Sync + 'static {
 
 /// A database whose writes are paused, and its state at the pause.
 #[derive(Debug)]
-pub struct Held {
+pub struct HeldDatabase {
     pub hold: Box<dyn Hold>,
     pub position: Position,
     /// The hashes of the database's pages, page 1 first.

@@ -37,6 +37,6 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub use copies::{Held, Hold, MovableCopies};
-pub use message::Question;
+pub use copies::{HeldDatabase, Hold, MovableCopies};
+pub use message::MoveRequest;
 pub use moves::Moves;

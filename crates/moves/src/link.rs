@@ -22,11 +22,11 @@ use tokio::time::timeout;
 
 use crate::frame::{self, ALIVE_EVERY, Body, Frames, Kind, SILENCE_MAX, malformed};
 use crate::incoming::PAGES_MAX;
-use crate::message::{Answer, Ask, Question, from_frame, to_frame};
+use crate::message::{MoveReply, MoveRequest, RequestKind, from_frame, to_frame};
 use crate::moves::{Leader, Moves, unavailable};
 
 const PATH: &str = "/tidemark/v1/cell/moves";
-const QUESTION_BYTES_MAX: usize = PAGES_MAX * 8 + (64 << 10);
+const REQUEST_BYTES_MAX: usize = PAGES_MAX * 8 + (64 << 10);
 /// The lowest bandwidth at which a request still arrives before its timeout.
 const BYTES_PER_MS_MIN: u64 = 100;
 /// The most frames of a response that are buffered.
@@ -66,7 +66,7 @@ impl Output {
         sent.map_err(|_| unavailable("the other cell does not take the answer"))
     }
 
-    pub(crate) async fn answer(&self, answer: &Answer) -> Result<(), Failure> {
+    pub(crate) async fn answer(&self, answer: &MoveReply) -> Result<(), Failure> {
         self.send(to_frame(answer)).await
     }
 }
@@ -85,9 +85,9 @@ impl Moves {
     }
 
     async fn serve(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
-        let body = axum::body::to_bytes(request.into_body(), QUESTION_BYTES_MAX);
-        let body = time_for(QUESTION_BYTES_MAX).timeout(body).await;
-        let question = Question::decode(&body.map_err(malformed)?.map_err(malformed)?)?;
+        let body = axum::body::to_bytes(request.into_body(), REQUEST_BYTES_MAX);
+        let body = time_for(REQUEST_BYTES_MAX).timeout(body).await;
+        let question = MoveRequest::decode(&body.map_err(malformed)?.map_err(malformed)?)?;
         Ok(match self.answer(question).await {
             Some(body) => axum::body::Body::from_stream(body).into_response(),
             None => not_leader(self.voter.other_leader()),
@@ -95,7 +95,7 @@ impl Moves {
     }
 
     /// Handles a request, and streams the response. Returns `None` unless this node leads the addressed cell.
-    pub(crate) async fn answer(self: &Arc<Self>, question: Question) -> Option<Body> {
+    pub(crate) async fn answer(self: &Arc<Self>, question: MoveRequest) -> Option<Body> {
         let leader = self.leader()?;
         self.cells().ok().filter(|cells| cells.own == question.to)?;
         // Confirm the leadership: a partitioned leader must refuse, so that the other cell looks for its successor.
@@ -110,7 +110,7 @@ impl Moves {
             })) = answered.await
             {
                 // Ignore a send error: the other cell retries anyway.
-                let _ = output.answer(&Answer::Failed { reason }).await;
+                let _ = output.answer(&MoveReply::Failed { reason }).await;
             }
         });
         let frames = stream::unfold(receiver, |mut receiver| async move {
@@ -122,14 +122,18 @@ impl Moves {
     }
 
     /// Sends a request to the other cell. Returns its response, and the frames that follow it.
-    pub(crate) async fn ask(&self, question: &Question) -> Result<(Answer, Frames), Failure> {
+    pub(crate) async fn ask(&self, question: &MoveRequest) -> Result<(MoveReply, Frames), Failure> {
         let mut frames = Frames::new(self.link.ask(question.to, question.encode()).await?);
         Ok((from_frame(&frames.next().await?)?, frames))
     }
 
     /// Sends a request whose response has no pages.
-    pub(crate) async fn ask_briefly(&self, row: &MoveRow, ask: Ask) -> Result<Answer, Failure> {
-        let question = Question {
+    pub(crate) async fn send_control(
+        &self,
+        row: &MoveRow,
+        ask: RequestKind,
+    ) -> Result<MoveReply, Failure> {
+        let question = MoveRequest {
             to: row.cell,
             attempt: row.target,
             ask,
@@ -142,15 +146,15 @@ impl Moves {
 }
 
 impl Leader {
-    async fn dispatch(&self, question: Question, output: &Output) -> Result<(), Failure> {
+    async fn dispatch(&self, question: MoveRequest, output: &Output) -> Result<(), Failure> {
         let (attempt, hashes) = (question.attempt, question.hashes);
         let answer = match question.ask {
-            Ask::Offer { from, entry } => self.on_offer(attempt, from, &entry).await?,
-            Ask::State => self.verdict(attempt).await?,
-            Ask::Pages { base, wish } => {
+            RequestKind::Offer { from, entry } => self.on_offer(attempt, from, &entry).await?,
+            RequestKind::State => self.verdict(attempt).await?,
+            RequestKind::Pages { base, wish } => {
                 return self.on_pages(attempt, base, hashes, wish, output).await;
             }
-            Ask::Done {
+            RequestKind::Done {
                 position,
                 catalogue,
             } => self.on_done(attempt, position, catalogue).await?,

@@ -3,33 +3,33 @@
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tidemark_catalogue::moves::steps::Belongings;
+use tidemark_catalogue::moves::steps::MovedMetadata;
 use tidemark_protocol::{CatalogueEntry, CellId, Failure, LocalId, Position};
 
 use crate::frame::{self, Kind, malformed};
 
 /// A request to another cell about one move attempt.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Question {
+pub struct MoveRequest {
     /// The cell that must answer. Any other cell would have no record of the attempt, and refuse it.
     pub(crate) to: CellId,
     /// The database's local id at the target, which identifies the attempt.
     pub(crate) attempt: LocalId,
-    pub(crate) ask: Ask,
-    /// The hashes of the target's pages, with [`Ask::Pages`].
+    pub(crate) ask: RequestKind,
+    /// The hashes of the target's pages, with [`RequestKind::Pages`].
     #[serde(skip)]
     pub(crate) hashes: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Ask {
+pub(crate) enum RequestKind {
     /// The source offers a database. All other requests come from the target.
     Offer { from: CellId, entry: CatalogueEntry },
     /// Is the attempt decided?
     State,
     /// Requests the pages that differ from the target's copy, which is committed at `base`.
-    Pages { base: Position, wish: Wish },
+    Pages { base: Position, wish: NextStep },
     /// The target serves the database, from this state on.
     Done {
         position: Position,
@@ -42,7 +42,7 @@ pub(crate) enum Ask {
 /// The next step that the target requests for an undecided move.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Wish {
+pub(crate) enum NextStep {
     More,
     Finish,
     Cancel { reason: String },
@@ -50,7 +50,7 @@ pub(crate) enum Wish {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Answer {
+pub(crate) enum MoveReply {
     /// The target has the attempt on record. `problem` is why it makes no progress.
     Accepted {
         problem: Option<String>,
@@ -58,7 +58,7 @@ pub(crate) enum Answer {
     /// The source still owns the database. Pages follow if they were asked for.
     Undecided,
     /// The source has handed the database over. The last pages follow if they were requested.
-    Given(Belongings),
+    Given(MovedMetadata),
     Refused {
         reason: String,
     },
@@ -70,7 +70,7 @@ pub(crate) enum Answer {
     },
 }
 
-impl Question {
+impl MoveRequest {
     pub fn encode(&self) -> Bytes {
         let hashes: Vec<u8> = self.hashes.iter().flat_map(|it| it.to_le_bytes()).collect();
         [to_frame(self), frame::encode(Kind::Hashes, &hashes)]
@@ -111,7 +111,7 @@ pub(crate) fn from_frame<T: DeserializeOwned>((kind, json): &(Kind, Bytes)) -> R
     serde_json::from_slice(json).map_err(malformed)
 }
 
-impl Answer {
+impl MoveReply {
     /// Converts a failed or unexpected response into a failure.
     pub(crate) fn into_failure(self) -> Failure {
         let Self::Failed { reason } = self else {

@@ -29,7 +29,7 @@ const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// How often a waiting cell polls the other cell for the state of a move.
-pub(crate) const ASK_EVERY: Duration = Duration::from_secs(2);
+pub(crate) const POLL_EVERY: Duration = Duration::from_secs(2);
 const EXPIRE_EVERY: Duration = Duration::from_secs(3600);
 
 /// One voter's part in the moves from and to its cell.
@@ -254,7 +254,7 @@ impl Leader {
 
     /// Runs the next step for the state of an attempt's row, until no step is left.
     async fn drive(&self, attempt: LocalId) {
-        let (mut arrival, mut backoff) = (Arrival::new(self), pauses());
+        let (mut arrival, mut backoff) = (Arrival::new(self), new_backoff());
         loop {
             let stepped = match self.row(attempt).await {
                 Ok(Some(row)) if row.state == RowState::Leaving => self.offer(&row).await,
@@ -262,7 +262,7 @@ impl Leader {
                 Ok(Some(row)) if row.state == RowState::Open => {
                     // Release the permit, so that the next move need not wait for this move's source.
                     arrival = Arrival::new(self);
-                    self.say_done(&row).await
+                    self.send_done(&row).await
                 }
                 Ok(_) => break,
                 Err(failure) => Err(failure),
@@ -305,7 +305,7 @@ impl Leader {
     }
 }
 
-pub(crate) fn pauses() -> Backoff {
+pub(crate) fn new_backoff() -> Backoff {
     Backoff::new(PAUSE_MIN, PAUSE_MAX)
 }
 

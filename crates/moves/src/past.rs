@@ -35,9 +35,9 @@ use tidemark_protocol::{
 
 pub use self::lineage::{Lineage, Next};
 pub use self::remote::routes;
-use self::remote::{PAST_PATH, Question, StateElsewhere};
+use self::remote::{PAST_PATH, PastRequest, StateElsewhere};
 pub use self::stays::{Arrival, End, Stay};
-use self::stays::{Before, Records};
+use self::stays::{Predecessor, Records};
 
 /// A sentinel time that selects the newest state, regardless of timestamps.
 pub const NEWEST_MS: u64 = u64::MAX;
@@ -155,7 +155,7 @@ impl<'h> Search<'h> {
             if cell == self.own {
                 return self.history.newest(database, self.deadline).await;
             }
-            let question = Question::Newest(database);
+            let question = PastRequest::Newest(database);
             let (directory, deadline) = (self.history.directory(), self.deadline_for(&question));
             let answer = directory.call(cell, PAST_PATH, &question, deadline).await;
             answer.map_err(|failure| remote::unless_too_old(cell, failure))
@@ -173,9 +173,9 @@ impl<'h> Search<'h> {
             let mut last = stay.clone();
             while self.is_before(time_ms, &stay).await? {
                 stay = match self.before(&stay).await? {
-                    Before::Stay(earlier) => earlier,
-                    Before::Lost(failure) => return Err(failure),
-                    Before::Nothing => {
+                    Predecessor::Stay(earlier) => earlier,
+                    Predecessor::Lost(failure) => return Err(failure),
+                    Predecessor::Nothing => {
                         let (time, uuid, created) =
                             (timestamp(time_ms), entry.uuid, stay.created_at);
                         let text = format!(
@@ -199,7 +199,10 @@ impl<'h> Search<'h> {
     async fn position_at(&mut self, stay: &Stay, time_ms: u64) -> Result<Position, Failure> {
         match stay.cell == self.own {
             true => self.history.position_at(stay, time_ms).await,
-            false => self.ask(stay, Question::Time(stay.clone(), time_ms)).await,
+            false => {
+                self.ask(stay, PastRequest::Time(stay.clone(), time_ms))
+                    .await
+            }
         }
     }
 
@@ -228,7 +231,7 @@ impl<'h> Search<'h> {
                 Ok(position) => return self.locate(stay, position).await,
                 Err(error) => error,
             };
-            while let Before::Stay(earlier) = self.before(&stay).await? {
+            while let Predecessor::Stay(earlier) = self.before(&stay).await? {
                 if let Ok(position) = bookmark.verify(key, earlier.uuid) {
                     return self.locate(earlier, position).await;
                 }
@@ -251,8 +254,11 @@ impl<'h> Search<'h> {
                 Some(first) => first,
                 None if stay.cell == self.own => self.history.position_of(&stay, short).await?,
                 None => {
-                    self.ask(&stay, Question::Short(stay.clone(), short.epoch, short.seq))
-                        .await?
+                    self.ask(
+                        &stay,
+                        PastRequest::Short(stay.clone(), short.epoch, short.seq),
+                    )
+                    .await?
                 }
             };
             Ok(FoundState { stay, position })
@@ -274,7 +280,7 @@ impl<'h> Search<'h> {
             if stay.cell == self.own {
                 return Ok(self.history.went_through(&stay, state, end).await);
             }
-            self.ask(&stay, Question::Ancestry(stay.clone(), state, end))
+            self.ask(&stay, PastRequest::Ancestry(stay.clone(), state, end))
                 .await
         })
     }
@@ -299,7 +305,7 @@ impl<'h> Search<'h> {
                 } else if stay.cell == self.own {
                     self.history.transactions(&stay, until, query).await?
                 } else {
-                    let question = Question::Transactions {
+                    let question = PastRequest::Transactions {
                         stay: stay.clone(),
                         until,
                         schema_only: query.schema_only,
@@ -316,8 +322,8 @@ impl<'h> Search<'h> {
                     break;
                 }
                 match self.before(&stay).await? {
-                    Before::Stay(earlier) => (until, stay) = (earlier.last(), earlier),
-                    Before::Lost(_) | Before::Nothing => break,
+                    Predecessor::Stay(earlier) => (until, stay) = (earlier.last(), earlier),
+                    Predecessor::Lost(_) | Predecessor::Nothing => break,
                 }
             }
             Ok(all)
@@ -342,9 +348,11 @@ impl<'h> Search<'h> {
     async fn stay_with(&mut self, mut stay: Stay, state: ShortBookmark) -> Result<Stay, Failure> {
         while stay.first().is_some_and(|first| state < first.into()) {
             stay = match self.before(&stay).await? {
-                Before::Stay(earlier) => earlier,
-                Before::Lost(failure) => return Err(failure),
-                Before::Nothing => unreachable!("a stay that began with a move is not the first"),
+                Predecessor::Stay(earlier) => earlier,
+                Predecessor::Lost(failure) => return Err(failure),
+                Predecessor::Nothing => {
+                    unreachable!("a stay that began with a move is not the first")
+                }
             };
         }
         Ok(stay)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fail::fail_point;
 use tidemark_catalogue::answers;
-use tidemark_catalogue::moves::steps::{self, Belongings};
+use tidemark_catalogue::moves::steps::{self, MovedMetadata};
 use tidemark_catalogue::moves::{self, MoveRow, RowState};
 use tidemark_catalogue::registry::GenerationRange;
 use tidemark_consensus::unreadable_requests;
@@ -15,12 +15,12 @@ use tidemark_replication::ImageSender;
 use tidemark_replication::stream::SourceMessage;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::copies::Held;
+use crate::copies::HeldDatabase;
 use crate::frame::{self, Kind};
 use crate::incoming::PAGES_MAX;
 use crate::link::Output;
-use crate::message::{Answer, Ask, Wish};
-use crate::moves::{ASK_EVERY, Leader, Stage, not_leading, pauses, unavailable};
+use crate::message::{MoveReply, NextStep, RequestKind};
+use crate::moves::{Leader, POLL_EVERY, Stage, new_backoff, not_leading, unavailable};
 use crate::sabotage;
 
 /// The most bytes of pages and requests that the target may lack at the handover. Writers wait until it has them.
@@ -39,20 +39,23 @@ impl Leader {
             return self.refuse(row.target, &reason).await;
         }
         let from = self.cells()?.own;
-        match self.ask_briefly(row, Ask::Offer { from, entry }).await? {
-            Answer::Accepted { problem } => self.note(row.target, |progress| {
+        match self
+            .send_control(row, RequestKind::Offer { from, entry })
+            .await?
+        {
+            MoveReply::Accepted { problem } => self.note(row.target, |progress| {
                 progress.stage = progress.stage.max(Stage::Accepted);
                 progress.problem = problem;
             }),
-            Answer::Refused { reason } => return self.refuse(row.target, &reason).await,
-            other @ (Answer::Undecided
-            | Answer::Given(_)
-            | Answer::Deleted
-            | Answer::Failed { .. }) => {
+            MoveReply::Refused { reason } => return self.refuse(row.target, &reason).await,
+            other @ (MoveReply::Undecided
+            | MoveReply::Given(_)
+            | MoveReply::Deleted
+            | MoveReply::Failed { .. }) => {
                 return Err(other.into_failure());
             }
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_EVERY).await;
         Ok(())
     }
 
@@ -70,29 +73,29 @@ impl Leader {
     }
 
     /// Returns the committed state of a move attempt, as a response for the target.
-    pub(crate) async fn verdict(&self, attempt: LocalId) -> Result<Answer, Failure> {
+    pub(crate) async fn verdict(&self, attempt: LocalId) -> Result<MoveReply, Failure> {
         let row = self.row(attempt).await?;
         // Confirm the leadership: a newer leader may have an attempt that this node lacks.
         self.confirm().await?;
         match row {
-            Some(row) if row.state == RowState::Leaving => Ok(Answer::Undecided),
+            Some(row) if row.state == RowState::Leaving => Ok(MoveReply::Undecided),
             Some(row) if row.state == RowState::Given => {
                 if self.entry(row.source).is_some_and(|it| it.is_visible()) {
                     // Refresh first: while the catalogue in memory shows the database, this node answers strong reads and freshness probes.
                     self.refresh().await?;
                 }
-                self.belongings(&row).await.map(Answer::Given)
+                self.metadata(&row).await.map(MoveReply::Given)
             }
             // Refusing an unknown attempt is safe, because an attempt is offered only after its row is committed.
             row => {
                 let unknown = || "the source has no record of the move".to_owned();
                 let reason = row.and_then(|row| row.reason).unwrap_or_else(unknown);
-                Ok(Answer::Refused { reason })
+                Ok(MoveReply::Refused { reason })
             }
         }
     }
 
-    async fn belongings(&self, row: &MoveRow) -> Result<Belongings, Failure> {
+    async fn metadata(&self, row: &MoveRow) -> Result<MovedMetadata, Failure> {
         let answers = answers::of_name(
             &*self.voter,
             LocalId::CATALOGUE,
@@ -105,7 +108,7 @@ impl Leader {
         let entry = entry.ok_or_else(|| {
             unavailable("the source has deleted its copy, because the move was done")
         })?;
-        Ok(Belongings {
+        Ok(MovedMetadata {
             replicated: entry.replicated,
             size_limit: entry.size_limit,
             attributes: entry.attributes.clone(),
@@ -125,7 +128,7 @@ impl Leader {
         attempt: LocalId,
         base: Position,
         theirs: Vec<u64>,
-        wish: Wish,
+        wish: NextStep,
         output: &Output,
     ) -> Result<(), Failure> {
         let Some(row) = self.row(attempt).await? else {
@@ -133,11 +136,11 @@ impl Leader {
         };
         let mut held = None;
         if row.state == RowState::Leaving {
-            if let Wish::Cancel { reason } = &wish {
+            if let NextStep::Cancel { reason } = &wish {
                 self.refuse(attempt, reason).await?;
             } else if let Some(reason) = self.obstacle(&row, base).await? {
                 self.refuse(attempt, &reason).await?;
-            } else if wish == Wish::Finish {
+            } else if wish == NextStep::Finish {
                 held = self.finish(&row, base, &theirs, output).await?;
             }
         }
@@ -145,10 +148,10 @@ impl Leader {
         output.answer(&verdict).await?;
         // Release the writes only after responding. The target would send back a write that came long before the response.
         drop(held);
-        if matches!(verdict, Answer::Refused { .. }) {
+        if matches!(verdict, MoveReply::Refused { .. }) {
             return Ok(());
         }
-        let is_last = verdict != Answer::Undecided;
+        let is_last = verdict != MoveReply::Undecided;
         self.send_pages(&row, base, theirs, is_last, output).await
     }
 
@@ -183,7 +186,7 @@ impl Leader {
         base: Position,
         theirs: &[u64],
         output: &Output,
-    ) -> Result<Option<Held>, Failure> {
+    ) -> Result<Option<HeldDatabase>, Failure> {
         let busy = || unavailable("a long write, such as an import, has yet to end");
         let held = tokio::select! {
             biased;
@@ -225,8 +228,8 @@ impl Leader {
     }
 
     /// Commits the handover (step 4). Returns only when the outcome is known, and the catalogue in memory has it.
-    async fn decide(&self, row: &MoveRow, held: &Held) -> Result<(), Failure> {
-        let (mut backoff, mut may_be_proposed) = (pauses(), false);
+    async fn decide(&self, row: &MoveRow, held: &HeldDatabase) -> Result<(), Failure> {
+        let (mut backoff, mut may_be_proposed) = (new_backoff(), false);
         held.hold.set_in_doubt(true);
         fail_point!("moves::before_give");
         let decided = loop {
@@ -251,18 +254,18 @@ impl Leader {
     async fn finish_wrongly(
         &self,
         row: &MoveRow,
-        held: Held,
+        held: HeldDatabase,
         base: Position,
         theirs: &[u64],
         output: &Output,
     ) -> Result<(), Failure> {
         output
-            .answer(&Answer::Given(self.belongings(row).await?))
+            .answer(&MoveReply::Given(self.metadata(row).await?))
             .await?;
         self.send_pages(row, base, theirs.to_vec(), true, output)
             .await?;
         let _hold = Some(held.hold).filter(|_| !sabotage::releases_in_doubt());
-        sleep(ASK_EVERY).await;
+        sleep(POLL_EVERY).await;
         self.write(steps::give(row, held.position, self.now_ms()))
             .await
     }
@@ -298,7 +301,7 @@ impl Leader {
                 }
             }
             let has_ended = matches!(messages.last(), Some(SourceMessage::ImageEnd { .. }));
-            if !has_ended && !is_last && self.verdict(row.target).await? != Answer::Undecided {
+            if !has_ended && !is_last && self.verdict(row.target).await? != MoveReply::Undecided {
                 return Err(unavailable("the move was decided meanwhile"));
             }
             Ok(())
@@ -338,7 +341,7 @@ impl Leader {
         attempt: LocalId,
         opened: Position,
         catalogue: Option<Position>,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<MoveReply, Failure> {
         let row = self.row(attempt).await?;
         if let Some(row) = row.filter(|row| row.state == RowState::Given)
             && self.entry(row.source).is_some()
@@ -352,6 +355,6 @@ impl Leader {
             tracing::info!(database = %row.uuid, name = row.name, to = %row.cell, "a database has left");
         }
         self.confirm().await?;
-        Ok(Answer::Deleted)
+        Ok(MoveReply::Deleted)
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fail::fail_point;
 use tidemark_catalogue::moved_requests::MovedRequests;
-use tidemark_catalogue::moves::steps::{self, Belongings};
+use tidemark_catalogue::moves::steps::{self, MovedMetadata};
 use tidemark_catalogue::moves::{self, MoveRow, RowState};
 use tidemark_consensus::unreadable_requests;
 use tidemark_engine::genesis_position;
@@ -19,8 +19,8 @@ use tokio::time::sleep;
 
 use crate::frame::{Frames, Kind};
 use crate::incoming::Incoming;
-use crate::message::{Answer, Ask, Question, Wish, from_frame};
-use crate::moves::{ASK_EVERY, Leader, Stage, pauses, unavailable};
+use crate::message::{MoveReply, MoveRequest, NextStep, RequestKind, from_frame};
+use crate::moves::{Leader, POLL_EVERY, Stage, new_backoff, unavailable};
 use crate::sabotage;
 
 /// After a copy round of at most this size, request the handover: more rounds would not shorten the pause of writes.
@@ -37,11 +37,11 @@ impl Leader {
         attempt: LocalId,
         from: CellId,
         entry: &CatalogueEntry,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<MoveReply, Failure> {
         let own = self.cells()?.own;
         let refused = |why: &str| {
             let reason = format!("cell {own} does not take database '{}': {why}", entry.name);
-            Ok(Answer::Refused { reason })
+            Ok(MoveReply::Refused { reason })
         };
         match self.row(attempt).await? {
             Some(row) if row.state == RowState::Dropped => {
@@ -49,7 +49,7 @@ impl Leader {
             }
             Some(_) => {
                 let problem = self.progress_of(attempt).problem;
-                return Ok(Answer::Accepted { problem });
+                return Ok(MoveReply::Accepted { problem });
             }
             None => {}
         }
@@ -75,13 +75,13 @@ impl Leader {
         fail_point!("moves::after_accept");
         match written {
             Err(failure) if failure.kind == FailureKind::BadRequest => refused(&failure.message),
-            written => written.map(|()| Answer::Accepted { problem: None }),
+            written => written.map(|()| MoveReply::Accepted { problem: None }),
         }
     }
 
     /// Commits one round's pages. Retries while the log is unavailable, so that they need not be downloaded again.
     async fn commit(&self, record: Transaction, is_last: bool) -> Result<(), Failure> {
-        let (deadline, mut backoff) = (Deadline::after(LOG_WAIT), pauses());
+        let (deadline, mut backoff) = (Deadline::after(LOG_WAIT), new_backoff());
         loop {
             let refusal = match self.copies.commit(self.term, record.clone(), is_last).await {
                 Err(failure) if failure.kind == FailureKind::Unavailable => failure,
@@ -105,12 +105,12 @@ impl Leader {
         &self,
         row: &MoveRow,
         at: Position,
-        belongings: &Belongings,
+        metadata: &MovedMetadata,
         requests: Vec<Statement>,
     ) -> Result<(), Failure> {
-        let mut statements = steps::open(row, at, belongings, &*self.environment.clock);
+        let mut statements = steps::open(row, at, metadata, &*self.environment.clock);
         statements.extend(requests);
-        if let Some(range) = belongings.generations {
+        if let Some(range) = metadata.generations {
             statements.extend(range.record(&row.name, self.catalogue_position()?));
         }
         // Use the attempt as the request id, so that a retry cannot reset the generations issued since the first try.
@@ -126,20 +126,20 @@ impl Leader {
     }
 
     /// Notifies the source that it can delete its copy, and marks the move as done (step 7).
-    pub(crate) async fn say_done(&self, row: &MoveRow) -> Result<(), Failure> {
+    pub(crate) async fn send_done(&self, row: &MoveRow) -> Result<(), Failure> {
         let has_source = self.state_of(row.cell) != Some(CellState::Removed);
         if let Some(position) = row.position.filter(|_| has_source) {
             let catalogue = Some(self.catalogue_position()?);
             let answer = self
-                .ask_briefly(
+                .send_control(
                     row,
-                    Ask::Done {
+                    RequestKind::Done {
                         position,
                         catalogue,
                     },
                 )
                 .await?;
-            if answer != Answer::Deleted {
+            if answer != MoveReply::Deleted {
                 return Err(answer.into_failure());
             }
         }
@@ -160,9 +160,9 @@ impl Leader {
 /// The target leader's in-memory state for one incoming move. A new leader starts with a fresh one.
 pub(crate) struct Arrival<'a> {
     leader: &'a Leader,
-    turn: Option<Permit>,
+    permit: Option<Permit>,
     incoming: Option<Incoming>,
-    wish: Wish,
+    wish: NextStep,
     last_round_bytes: usize,
     finishes: u32,
     /// The catalogue has the ids of the writes up to this state.
@@ -173,9 +173,9 @@ impl<'a> Arrival<'a> {
     pub(crate) fn new(leader: &'a Leader) -> Self {
         Self {
             leader,
-            turn: None,
+            permit: None,
             incoming: None,
-            wish: Wish::More,
+            wish: NextStep::More,
             last_round_bytes: usize::MAX,
             finishes: 0,
             recorded: genesis_position(),
@@ -184,34 +184,34 @@ impl<'a> Arrival<'a> {
 
     /// Sends one request to the source, and acts on its response.
     pub(crate) async fn step(&mut self, row: &MoveRow) -> Result<(), Failure> {
-        if self.turn.is_none() {
-            self.wait_for_turn(row).await?;
+        if self.permit.is_none() {
+            self.wait_for_permit(row).await?;
         }
         let Err(failure) = self.round(row).await else {
             return Ok(());
         };
         // Release the permit: an unreachable source must not block the moves from other cells.
-        self.turn = None;
+        self.permit = None;
         if failure.kind == FailureKind::TooLarge {
             let reason = failure.message.clone();
-            (self.wish, self.incoming) = (Wish::Cancel { reason }, None);
+            (self.wish, self.incoming) = (NextStep::Cancel { reason }, None);
         }
         Err(failure)
     }
 
     /// Waits for a permit to copy. A decided move needs none, because after a handover writers are waiting.
-    async fn wait_for_turn(&mut self, row: &MoveRow) -> Result<(), Failure> {
+    async fn wait_for_permit(&mut self, row: &MoveRow) -> Result<(), Failure> {
         let leader = self.leader;
         let decided = async {
-            while leader.ask_briefly(row, Ask::State).await? == Answer::Undecided {
-                sleep(ASK_EVERY).await;
+            while leader.send_control(row, RequestKind::State).await? == MoveReply::Undecided {
+                sleep(POLL_EVERY).await;
             }
             Ok(())
         };
         let moves = &leader.environment.budget.moves;
         tokio::select! {
             biased;
-            turn = moves.reserve(1) => self.turn = Some(turn),
+            permit = moves.reserve(1) => self.permit = Some(permit),
             decided = decided => return decided,
         }
         Ok(())
@@ -220,28 +220,29 @@ impl<'a> Arrival<'a> {
     /// Fetches and commits one round of pages. After the handover, also opens the database (steps 2, 3 and 6).
     async fn round(&mut self, row: &MoveRow) -> Result<(), Failure> {
         let (leader, attempt) = (self.leader, row.target);
-        let question = self.question(row).await?;
-        if self.wish == Wish::Finish {
+        let question = self.next_request(row).await?;
+        if self.wish == NextStep::Finish {
             leader.note(attempt, |progress| {
                 progress.stage = progress.stage.max(Stage::Finishing)
             });
         }
         let (answer, frames) = leader.ask(&question).await?;
-        if self.wish == Wish::Finish && sabotage::drops_unrefused() {
+        if self.wish == NextStep::Finish && sabotage::drops_unrefused() {
             return leader.drop_copy(row, "the source did not answer").await;
         }
         let (stage, given) = match answer {
-            Answer::Undecided if self.turn.is_none() => return Ok(()),
-            Answer::Undecided => {
+            MoveReply::Undecided if self.permit.is_none() => return Ok(()),
+            MoveReply::Undecided => {
                 // Go back to `More` now. If this response breaks off, its pages must not enlarge the last round, which blocks writers.
-                if self.wish == Wish::Finish {
-                    (self.wish, self.finishes) = (Wish::More, self.finishes + 1);
+                if self.wish == NextStep::Finish {
+                    (self.wish, self.finishes) = (NextStep::More, self.finishes + 1);
                 }
                 (Stage::Copying, None)
             }
-            Answer::Given(belongings) => (Stage::Given, Some(belongings)),
-            Answer::Refused { reason } => return leader.drop_copy(row, &reason).await,
-            other @ (Answer::Accepted { .. } | Answer::Deleted | Answer::Failed { .. }) => {
+            MoveReply::Given(metadata) => (Stage::Given, Some(metadata)),
+            MoveReply::Refused { reason } => return leader.drop_copy(row, &reason).await,
+            other
+            @ (MoveReply::Accepted { .. } | MoveReply::Deleted | MoveReply::Failed { .. }) => {
                 return Err(other.into_failure());
             }
         };
@@ -256,10 +257,10 @@ impl<'a> Arrival<'a> {
                 .ids_between(self.recorded, at)
                 .map_err(unreadable_requests)?,
         };
-        if let Some(belongings) = given {
-            return leader.open(row, at, &belongings, requests.record()).await;
+        if let Some(metadata) = given {
+            return leader.open(row, at, &metadata, requests.record()).await;
         }
-        self.choose_wish(bytes);
+        self.choose_next_step(bytes);
         // Record these ids now, so that the final commit, which blocks writers, has only the last round's.
         if !requests.requests.is_empty() {
             leader.write(requests.record()).await?;
@@ -268,13 +269,13 @@ impl<'a> Arrival<'a> {
         Ok(())
     }
 
-    async fn question(&mut self, row: &MoveRow) -> Result<Question, Failure> {
+    async fn next_request(&mut self, row: &MoveRow) -> Result<MoveRequest, Failure> {
         let incoming = self.take_incoming(row.target).await?;
         let Incoming { base, hashes, .. } = self.incoming.insert(incoming);
-        Ok(Question {
+        Ok(MoveRequest {
             to: row.cell,
             attempt: row.target,
-            ask: Ask::Pages {
+            ask: RequestKind::Pages {
                 base: *base,
                 wish: self.wish.clone(),
             },
@@ -304,7 +305,7 @@ impl<'a> Arrival<'a> {
             let message = match frames.next().await? {
                 (Kind::Image, message) => message,
                 (Kind::Requests, requests) => break requests,
-                other => return Err(from_frame::<Answer>(&other)?.into_failure()),
+                other => return Err(from_frame::<MoveReply>(&other)?.into_failure()),
             };
             let mut incoming = self.take_incoming(attempt).await?;
             let take = move || incoming.take(&message).map(|()| incoming);
@@ -320,7 +321,7 @@ impl<'a> Arrival<'a> {
             (next, bytes) = (record.header().next, record.encoded().len());
             fail_point!("moves::before_pages");
             leader
-                .commit(record, !matches!(self.wish, Wish::More))
+                .commit(record, !matches!(self.wish, NextStep::More))
                 .await?;
             fail_point!("moves::after_pages");
         }
@@ -331,17 +332,17 @@ impl<'a> Arrival<'a> {
         Ok((next, bytes))
     }
 
-    fn choose_wish(&mut self, round_bytes: usize) {
+    fn choose_next_step(&mut self, round_bytes: usize) {
         let before = std::mem::replace(&mut self.last_round_bytes, round_bytes);
         self.wish = if self.finishes >= FINISHES_MAX {
             let reason = "the database changes faster than the target copies it: move it when it is less busy";
-            Wish::Cancel {
+            NextStep::Cancel {
                 reason: reason.to_owned(),
             }
         } else if round_bytes <= SHORT_BYTES_MAX || round_bytes > before - before / 4 {
-            Wish::Finish
+            NextStep::Finish
         } else {
-            Wish::More
+            NextStep::More
         };
     }
 }

@@ -20,8 +20,8 @@ use tidemark_protocol::{CellId, DatabaseId, Failure, FailureKind, LocalId, Reque
 use tokio::time::sleep;
 
 use self::cell::{Cell, Delivery, Fault, World};
-use crate::message::{Answer, Ask, Wish};
-use crate::{Moves, Question};
+use crate::message::{MoveReply, NextStep, RequestKind};
+use crate::{MoveRequest, Moves};
 
 /// Long enough for a move to finish or get stuck.
 const A_WHILE: Duration = Duration::from_secs(5);
@@ -36,8 +36,8 @@ fn to(cell: u32) -> MoveAction {
     MoveAction::Start(Destination { region: None, cell })
 }
 
-fn wish_of(question: &Question) -> Option<&Wish> {
-    let Ask::Pages { wish, .. } = &question.ask else {
+fn wish_of(question: &MoveRequest) -> Option<&NextStep> {
+    let RequestKind::Pages { wish, .. } = &question.ask else {
         return None;
     };
     Some(wish)
@@ -122,20 +122,20 @@ impl Cluster {
     }
 
     /// Sends cell 0 a move request, as from a target cell with an empty copy.
-    async fn ask(&self, wish: Wish) -> Answer {
+    async fn ask(&self, wish: NextStep) -> MoveReply {
         let row = MoveRow {
             cell: CellId(0),
             ..self.row(0).await
         };
-        let ask = Ask::Pages {
+        let ask = RequestKind::Pages {
             base: genesis_position(),
             wish,
         };
-        self.moves[0].ask_briefly(&row, ask).await.unwrap()
+        self.moves[0].send_control(&row, ask).await.unwrap()
     }
 
     /// Applies `delivery` to the move requests of this kind. All others are delivered normally.
-    fn on(&self, wish: Wish, delivery: Delivery) {
+    fn on(&self, wish: NextStep, delivery: Delivery) {
         self.world
             .deliver(move |question| match wish_of(question) == Some(&wish) {
                 true => delivery,

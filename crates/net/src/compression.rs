@@ -63,11 +63,11 @@ impl Packer {
         let mut packed = Vec::new();
         let mut input = InBuffer::around(message);
         while input.pos() < message.len() {
-            let mut output = room(&mut packed);
+            let mut output = out_buffer(&mut packed);
             self.0.run(&mut input, &mut output)?;
         }
         loop {
-            let mut output = room(&mut packed);
+            let mut output = out_buffer(&mut packed);
             if self.0.flush(&mut output)? == 0 {
                 return Ok(packed);
             }
@@ -88,7 +88,7 @@ impl Unpacker {
         let mut message = Vec::new();
         let mut input = InBuffer::around(packed);
         loop {
-            let mut output = room(&mut message);
+            let mut output = out_buffer(&mut message);
             self.0.run(&mut input, &mut output)?;
             let full = output.pos() == output.capacity();
             if message.len() > max {
@@ -103,7 +103,7 @@ impl Unpacker {
 }
 
 /// Returns an output buffer that appends to `vector`. Doubles the capacity if it is full.
-fn room(vector: &mut Vec<u8>) -> OutBuffer<'_, Vec<u8>> {
+fn out_buffer(vector: &mut Vec<u8>) -> OutBuffer<'_, Vec<u8>> {
     if vector.capacity() == vector.len() {
         vector.reserve(vector.len().max(GROWTH_BYTES));
     }

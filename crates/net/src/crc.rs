@@ -3,7 +3,7 @@
 use axum::http::{HeaderMap, Response, request};
 use bytes::Bytes;
 use tidemark_protocol::crc::{BodyCrc, CrcError, MessageCrc, body_crc};
-use tidemark_protocol::headers::GUARD;
+use tidemark_protocol::headers::CRC_HEADER;
 
 /// Returns the headers in the form that a CRC covers.
 pub fn header_pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &[u8])> {
@@ -23,12 +23,12 @@ pub(crate) fn with_crc(request: request::Builder, body: &Bytes) -> request::Buil
     ];
     let headers = request.headers_ref().into_iter().flat_map(header_pairs);
     let guard = MessageCrc::of(&words, headers, Some(body_crc([&body[..]])));
-    request.header(GUARD, guard.to_string())
+    request.header(CRC_HEADER, guard.to_string())
 }
 
 /// Checks a response's CRC. A response without one passes: it came from another program, or the header's name was corrupted.
 pub fn check_crc(response: &Response<Bytes>) -> Result<(), CrcError> {
-    let Some(text) = response.headers().get(GUARD) else {
+    let Some(text) = response.headers().get(CRC_HEADER) else {
         return Ok(());
     };
     let guard: MessageCrc = text.to_str().map_err(|_| CrcError::Missing)?.parse()?;

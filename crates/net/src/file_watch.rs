@@ -14,12 +14,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The content of each watched file, in the order of their paths.
 pub type Content = Vec<Vec<u8>>;
 
-/// Calls `take` whenever the content of the files changes, starting from `known`. New content must be seen twice, so that a
+/// Calls `on_change` whenever the content of the files changes, starting from `known`. New content must be seen twice, so that a
 /// writer has one interval to update all files.
 pub async fn follow(
     paths: &[&Path],
     mut known: Content,
-    mut take: impl FnMut(&Content),
+    mut on_change: impl FnMut(&Content),
 ) -> Infallible {
     let mut seen = None;
     let mut missing = false;
@@ -40,7 +40,7 @@ pub async fn follow(
         if content == known {
             seen = None;
         } else if seen.as_ref() == Some(&content) {
-            take(&content);
+            on_change(&content);
             known = content;
             seen = None;
         } else {

@@ -64,7 +64,7 @@ pub enum HttpError {
     #[error("the answer broke off")]
     Body(#[source] hyper::Error),
     #[error("no answer within {within:?}")]
-    Late { within: Duration },
+    Timeout { within: Duration },
     /// The body of the answer is longer than expected.
     #[error("its answer is longer than {max} bytes")]
     TooLong { max: usize },
@@ -90,7 +90,7 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     pub fn new(connector: Arc<dyn Connector>, options: HttpOptions) -> Self {
-        let dial = Dial {
+        let dial = Dialer {
             connector,
             connect_wait: options.connect_wait,
         };
@@ -128,7 +128,7 @@ where
             Ok(Response::from_parts(head, body))
         };
         let exchanged = timeout(within, exchange).await;
-        exchanged.unwrap_or(Err(HttpError::Late { within }))
+        exchanged.unwrap_or(Err(HttpError::Timeout { within }))
     }
 }
 
@@ -151,15 +151,15 @@ pub async fn read_whole(mut body: Incoming, max: usize) -> Result<Bytes, HttpErr
 
 /// Makes the client's connections.
 #[derive(Clone, Debug)]
-struct Dial {
+struct Dialer {
     connector: Arc<dyn Connector>,
     connect_wait: Duration,
 }
 
-impl Service<Uri> for Dial {
-    type Response = Dialled;
+impl Service<Uri> for Dialer {
+    type Response = HyperConnection;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Dialled>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<HyperConnection>> + Send>>;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -172,7 +172,7 @@ impl Service<Uri> for Dial {
             let address = Address::of(&url).map_err(invalid)?;
             let _handle = connector.reserve_handle()?;
             let io = timeout(connect_wait, connector.connect(&address)).await??;
-            Ok(Dialled {
+            Ok(HyperConnection {
                 io: TokioIo::new(io),
                 _handle,
             })
@@ -181,18 +181,18 @@ impl Service<Uri> for Dial {
 }
 
 /// Adapts a connection to hyper's I/O traits.
-struct Dialled {
+struct HyperConnection {
     io: TokioIo<Box<dyn Io>>,
     _handle: Option<Reservation>,
 }
 
-impl Connection for Dialled {
+impl Connection for HyperConnection {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl hyper::rt::Read for Dialled {
+impl hyper::rt::Read for HyperConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -202,7 +202,7 @@ impl hyper::rt::Read for Dialled {
     }
 }
 
-impl hyper::rt::Write for Dialled {
+impl hyper::rt::Write for HyperConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -22,8 +22,9 @@ pub use http::{Answer, HttpClient, HttpError, HttpOptions, read_whole};
 pub use listen::Listen;
 pub use node_certificates::require_certificate;
 pub use peer::{PeerClient, PeerHttpError, PeerRequest, unauthorized};
-pub use secret::{Admitted, ClusterSecret, ClusterSecretError};
+pub use secret::{AuthorizedPeer, ClusterSecret, ClusterSecretError};
 pub use tls::{
-    Accepted, Certificate, CertificateError, PlainHttp, TlsConnector, TlsListener, Transport,
-    Trust, TrustError, Uncertified, Way, choose_cryptography, refused_certificate,
+    AcceptedStream, Certificate, CertificateError, ConnectionInfo, PeerCertError, PlainHttp,
+    TlsConnector, TlsListener, Transport, Trust, TrustError, install_crypto_provider,
+    refused_certificate,
 };

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::tls::Way;
+use crate::tls::ConnectionInfo;
 
 pub trait Listen: Send + Sync + 'static {
     type Io: AsyncRead + AsyncWrite + Send + Unpin + 'static;
@@ -22,7 +22,7 @@ pub trait Listen: Send + Sync + 'static {
     }
 
     /// Returns the transport and peer of a connection, or `None` if this listener has no TLS.
-    fn way(_io: &Self::Io) -> Option<Way> {
+    fn connection_info(_io: &Self::Io) -> Option<ConnectionInfo> {
         None
     }
 }

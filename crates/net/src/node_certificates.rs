@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tidemark_protocol::cell::{CELL_PATH, CellRefusal, CellRefusalCode};
 use tokio::time::Instant;
 
-use crate::{Uncertified, Way};
+use crate::{ConnectionInfo, PeerCertError};
 
 /// The minimum interval between log lines about refused nodes, which may retry ten times a second.
 const LOG_EVERY: Duration = Duration::from_secs(10);
@@ -24,12 +24,12 @@ pub fn require_certificate<S: Clone + Send + Sync + 'static>(routes: Router<S>) 
     routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {
         let logged = Arc::clone(&logged);
         async move {
-            let way = request.extensions().get::<Way>();
-            let certified = way.map_or(Err(Uncertified::Plain), Way::certified);
+            let peer_info = request.extensions().get::<ConnectionInfo>();
+            let certified = peer_info.map_or(Err(PeerCertError::Plain), ConnectionInfo::certified);
             match certified {
                 Ok(()) => next.run(request).await,
                 Err(why) => {
-                    log_refusal(&logged, way, &why);
+                    log_refusal(&logged, peer_info, &why);
                     refuse(request.uri().path(), &why)
                 }
             }
@@ -37,18 +37,22 @@ pub fn require_certificate<S: Clone + Send + Sync + 'static>(routes: Router<S>) 
     }))
 }
 
-fn log_refusal(logged: &Mutex<Option<Instant>>, way: Option<&Way>, why: &Uncertified) {
+fn log_refusal(
+    logged: &Mutex<Option<Instant>>,
+    peer_info: Option<&ConnectionInfo>,
+    why: &PeerCertError,
+) {
     let now = Instant::now();
     let mut logged = logged.lock();
     if logged.is_none_or(|logged| now - logged >= LOG_EVERY) {
         *logged = Some(now);
-        let peer = way.map(|way| way.peer().to_string());
+        let peer = peer_info.map(|peer_info| peer_info.peer().to_string());
         tracing::warn!(peer, %why, "a node was refused for its certificate");
     }
 }
 
 /// Refuses in the format that the client of this path expects.
-fn refuse(path: &str, why: &Uncertified) -> Response {
+fn refuse(path: &str, why: &PeerCertError) -> Response {
     let text = format!("node-certificates is set to 'required' here, and {why}");
     if !path.starts_with(CELL_PATH) {
         return (StatusCode::UNAUTHORIZED, text).into_response();

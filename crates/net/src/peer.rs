@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{Method, Request, Response as Answered, StatusCode, request};
+use axum::http::{Method, Request, Response as HttpResponse, StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::Full;
@@ -57,7 +57,7 @@ impl PeerClient {
         let mut head = Request::builder().method(method).uri(url);
         // An invalid URL has no headers. Its error surfaces when the request is sent.
         if let Some(headers) = head.headers_mut() {
-            headers.extend(self.secret.shown());
+            headers.extend(self.secret.auth_header());
         }
         PeerRequest {
             client: self.client.clone(),
@@ -128,7 +128,7 @@ impl PeerRequest {
         self,
         within: Duration,
         bytes_max: usize,
-    ) -> Result<Answered<Bytes>, PeerHttpError> {
+    ) -> Result<HttpResponse<Bytes>, PeerHttpError> {
         let request = finish(self.head, self.body, self.has_crc)?;
         let answer = self.client.exchange(request, within, bytes_max).await?;
         if self.has_crc {
@@ -165,7 +165,7 @@ pub enum PeerHttpError {
     #[error(transparent)]
     Damaged(#[from] CrcError),
     #[error("{}: {}", .0.status(), String::from_utf8_lossy(.0.body()))]
-    Refused(Box<Answered<Bytes>>),
+    Refused(Box<HttpResponse<Bytes>>),
     #[error(transparent)]
     Malformed(#[from] serde_json::Error),
 }

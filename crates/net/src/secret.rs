@@ -43,7 +43,7 @@ enum OpenTo {
 
 /// A peer node that has authenticated with a valid secret.
 #[derive(Debug)]
-pub struct Admitted {
+pub struct AuthorizedPeer {
     secrets: watch::Receiver<Secrets>,
     shown: HeaderMap,
     route: OpenTo,
@@ -71,7 +71,7 @@ impl ClusterSecret {
     }
 
     /// Returns the `authorization` header with the cluster secret, or else the replica secret. Empty if there is neither.
-    pub fn shown(&self) -> HeaderMap {
+    pub fn auth_header(&self) -> HeaderMap {
         let secrets = self.0.borrow();
         let first = secrets.all().take(1);
         first.map(|first| (AUTHORIZATION, first.clone())).collect()
@@ -96,18 +96,18 @@ impl ClusterSecret {
     }
 
     /// Admits a request whose headers carry the cluster secret.
-    pub fn admit(&self, headers: &HeaderMap) -> Option<Admitted> {
+    pub fn admit(&self, headers: &HeaderMap) -> Option<AuthorizedPeer> {
         self.admit_to(OpenTo::Voters, headers)
     }
 
     /// Admits a request whose headers carry either secret. It is only for routes that replicas need, and that change nothing.
-    pub fn admit_replica(&self, headers: &HeaderMap) -> Option<Admitted> {
+    pub fn admit_replica(&self, headers: &HeaderMap) -> Option<AuthorizedPeer> {
         self.admit_to(OpenTo::Replicas, headers)
     }
 
-    fn admit_to(&self, route: OpenTo, headers: &HeaderMap) -> Option<Admitted> {
-        let known = self.0.borrow().know(route, headers);
-        known.then(|| Admitted {
+    fn admit_to(&self, route: OpenTo, headers: &HeaderMap) -> Option<AuthorizedPeer> {
+        let known = self.0.borrow().accepts(route, headers);
+        known.then(|| AuthorizedPeer {
             secrets: self.0.subscribe(),
             shown: headers.clone(),
             route,
@@ -148,7 +148,7 @@ impl Secrets {
 
     /// Whether `headers` authorize a request to `route`. With no secret set, refuses `Origin`, so that web pages cannot act as nodes:
     /// browsers send it on WebSockets and all requests that may write, and nodes never do.
-    fn know(&self, route: OpenTo, headers: &HeaderMap) -> bool {
+    fn accepts(&self, route: OpenTo, headers: &HeaderMap) -> bool {
         if self.cluster.is_empty() && self.replica.is_empty() {
             return !headers.contains_key(ORIGIN);
         }
@@ -167,10 +167,10 @@ impl Secrets {
     }
 }
 
-impl Admitted {
+impl AuthorizedPeer {
     /// Resolves when the secret that the node sent is no longer valid.
-    pub async fn expelled(&mut self) {
-        let is_unknown = |secrets: &Secrets| !secrets.know(self.route, &self.shown);
+    pub async fn revoked(&mut self) {
+        let is_unknown = |secrets: &Secrets| !secrets.accepts(self.route, &self.shown);
         let expelled = self.secrets.wait_for(is_unknown);
         if expelled.await.is_err() {
             // The sender was dropped, so the secret can no longer change.
@@ -206,9 +206,9 @@ mod tests {
     fn page_of_a_browser_is_refused_where_no_secret_is_asked_for() {
         let (open, secret) = (ClusterSecret::default(), ClusterSecret::new(&["secret"]));
         let secret = secret.unwrap();
-        let mut headers = open.shown();
+        let mut headers = open.auth_header();
         assert!(open.admit(&headers).is_some() && secret.admit(&headers).is_none());
-        headers.extend(secret.shown());
+        headers.extend(secret.auth_header());
         assert!(secret.admit(&headers).is_some());
         for origin in ["http://elsewhere.example", "http://127.0.0.1:8787", "null"] {
             headers.insert(ORIGIN, HeaderValue::from_static(origin));
@@ -225,33 +225,33 @@ mod tests {
         voter.change_replica(&["new", "former"]).unwrap();
         replica.change_replica(&["former"]).unwrap();
         for node in [&voter, &replica] {
-            assert!(node.admit(&replica.shown()).is_none());
+            assert!(node.admit(&replica.auth_header()).is_none());
             assert!(node.admit_replica(&HeaderMap::new()).is_none());
-            assert!(node.admit_replica(&node.shown()).is_some());
+            assert!(node.admit_replica(&node.auth_header()).is_some());
         }
-        assert!(voter.admit(&voter.shown()).is_some());
-        let mut admitted = voter.admit_replica(&replica.shown()).unwrap();
+        assert!(voter.admit(&voter.auth_header()).is_some());
+        let mut admitted = voter.admit_replica(&replica.auth_header()).unwrap();
         assert_eq!(voter.change(&["former"]), Err(ClusterSecretError::Shared));
         assert_eq!(
             voter.change_replica(&["cluster"]),
             Err(ClusterSecretError::Shared)
         );
-        assert_eq!(admitted.expelled().now_or_never(), None);
+        assert_eq!(admitted.revoked().now_or_never(), None);
         voter.change_replica(&["new"]).unwrap();
-        assert_eq!(admitted.expelled().now_or_never(), Some(()));
+        assert_eq!(admitted.revoked().now_or_never(), Some(()));
     }
 
     #[test]
     fn node_with_the_former_secret_is_let_in_until_that_is_taken_out_and_then_expelled() {
         let secret = ClusterSecret::new(&["former"]).unwrap();
-        let former = secret.shown();
+        let former = secret.auth_header();
         let mut admitted = secret.admit(&former).unwrap();
         secret.clone().change(&["new", "former"]).unwrap();
-        assert_ne!(secret.shown(), former);
-        assert!(secret.admit(&former).is_some() && secret.admit(&secret.shown()).is_some());
-        assert_eq!(admitted.expelled().now_or_never(), None);
+        assert_ne!(secret.auth_header(), former);
+        assert!(secret.admit(&former).is_some() && secret.admit(&secret.auth_header()).is_some());
+        assert_eq!(admitted.revoked().now_or_never(), None);
         secret.change(&["new"]).unwrap();
         assert!(secret.admit(&former).is_none());
-        assert_eq!(admitted.expelled().now_or_never(), Some(()));
+        assert_eq!(admitted.revoked().now_or_never(), Some(()));
     }
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, ring};
 
-pub use accepted::{Accepted, Transport, Uncertified, Way};
+pub use accepted::{AcceptedStream, ConnectionInfo, PeerCertError, Transport};
 pub use certificate::{Certificate, CertificateError};
 pub use connector::TlsConnector;
 pub use listener::{PlainHttp, TlsListener};
@@ -35,7 +35,7 @@ const HTTP_1_1: &[u8] = b"http/1.1";
 const HTTP_2: &[u8] = b"h2";
 
 /// Makes ring the default provider of this process, unless it has one. reqwest panics without a default.
-pub fn choose_cryptography() {
+pub fn install_crypto_provider() {
     if CryptoProvider::get_default().is_none() {
         // This fails only if another thread has just installed a provider, which is fine.
         let _ = ring::default_provider().install_default();

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use anyhow::{bail, ensure};
-use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{CatalogueEntry, ClusterId, LocalId};
 
-use super::{Remains, Source};
+use super::{Source, SourceSet};
 
 /// Returns the cell whose catalogue a source has. A catalogue without a cell number is the home cell's.
 pub(super) fn cell_of(source: &Source) -> Option<CellId> {
@@ -79,7 +79,7 @@ pub(super) fn narrow(replica: &mut Source, cluster: ClusterId, cell: CellId) -> 
     Ok(())
 }
 
-impl Remains<'_> {
+impl SourceSet<'_> {
     /// Finds a database's local id in the entries stored with replicas' on-demand copies. For sources without a catalogue.
     pub(crate) fn listed_copy(&self, name_or_id: &str) -> anyhow::Result<Option<LocalId>> {
         let (uuid, mut found) = (name_or_id.parse().ok(), Vec::new());
@@ -107,12 +107,12 @@ pub(super) fn label(entry: &CatalogueEntry) -> (String, bool) {
     let name = entry.final_name();
     match entry.hidden() {
         None => (name.to_owned(), true),
-        Some(Hidden::Given(cell)) => (format!("{name} (was leaving for cell {cell})"), true),
-        Some(Hidden::Arriving) => (
+        Some(HiddenReason::Given(cell)) => (format!("{name} (was leaving for cell {cell})"), true),
+        Some(HiddenReason::Arriving) => (
             format!("{name} (was arriving; rejoining drops this copy)"),
             false,
         ),
-        Some(Hidden::Registry) => (
+        Some(HiddenReason::Registry) => (
             "the registry of names (rejoining completes it)".to_owned(),
             false,
         ),

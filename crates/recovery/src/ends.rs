@@ -10,11 +10,11 @@ use tidemark_archive::Ends;
 use tidemark_catalogue::Catalogue;
 use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::LocalId;
-use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::env::Clock as _;
 
 use super::evidence::{Evidence, Goal, age, text};
-use super::{Found, Remains, Source};
+use super::{SearchResult, Source, SourceSet};
 
 /// Reads the list of last positions in a history folder, up to the first corrupt record. Empty if the file is missing.
 pub(super) fn read(folder: &DiskPath) -> Ends {
@@ -31,7 +31,7 @@ impl Source {
     }
 }
 
-impl Remains<'_> {
+impl SourceSet<'_> {
     /// Returns the report's caveat that lost writes may go undetected. `None` if a voter's log or the goal's time rules that out.
     pub(crate) fn limit(&self, goal: Goal) -> Option<String> {
         let current = self.sources.iter().filter(|it| !self.is_earlier(it));
@@ -58,9 +58,9 @@ impl Remains<'_> {
 
     /// Finds the recorded histories that the catalogue does not list, and whose last state no source has any more. Returns their
     /// local ids, each with its label in the report. `listing` is the search that found `catalogue`.
-    pub(super) fn lost_pasts(
+    pub(super) fn lost_histories(
         &self,
-        listing: &Found<'_>,
+        listing: &SearchResult<'_>,
         catalogue: &Catalogue,
     ) -> anyhow::Result<Vec<(LocalId, String)>> {
         let current = self.sources.iter().filter(|it| !self.is_earlier(it));
@@ -74,9 +74,9 @@ impl Remains<'_> {
                 Some(deletion) => {
                     let event = match deletion.entry.hidden() {
                         None => "its deletion".to_owned(),
-                        Some(Hidden::Given(cell)) => format!("its move to cell {cell}"),
+                        Some(HiddenReason::Given(cell)) => format!("its move to cell {cell}"),
                         // Skip incoming copies and the registry: no client has used them.
-                        Some(Hidden::Arriving | Hidden::Registry) => continue,
+                        Some(HiddenReason::Arriving | HiddenReason::Registry) => continue,
                     };
                     let (name, uuid) = (deletion.entry.final_name(), deletion.entry.uuid);
                     let time = tidemark_host::timestamp(deletion.deleted_ms);

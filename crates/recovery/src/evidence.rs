@@ -13,13 +13,13 @@ use super::Source;
 const BLOCKS_SEARCHED_MAX: usize = 256;
 
 /// A position without its checksum, as in the name of a history file.
-pub(super) type Age = (Epoch, Seq);
+pub(super) type EpochSeq = (Epoch, Seq);
 
-pub(super) fn age(position: Position) -> Age {
+pub(super) fn age(position: Position) -> EpochSeq {
     (position.epoch, position.seq)
 }
 
-pub(super) fn text((epoch, seq): Age) -> String {
+pub(super) fn text((epoch, seq): EpochSeq) -> String {
     format!("{epoch}.{seq}")
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Evidence<'s> {
 /// The newest position that occurs in a source's database files, history or log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mention<'s> {
-    pub(super) age: Age,
+    pub(super) age: EpochSeq,
     pub(super) source: &'s Source,
     /// The name of the source or log, as shown to the operator.
     pub(super) name: &'s str,
@@ -187,7 +187,7 @@ impl<'s> Evidence<'s> {
     }
 
     /// The newest position up to `limit` whose state has this checksum.
-    pub(super) fn identify(&self, checksum: StateChecksum, limit: Age) -> Option<Position> {
+    pub(super) fn identify(&self, checksum: StateChecksum, limit: EpochSeq) -> Option<Position> {
         let fits = |position: &Position| position.checksum == checksum && age(*position) <= limit;
         let known = self.positions().chain([genesis_position()]).filter(fits);
         known.max_by_key(|position| age(*position)).or_else(|| {
@@ -262,7 +262,7 @@ pub(super) fn begins_with(first: &Position, position: Position) -> bool {
 }
 
 impl DatabaseLogs<'_> {
-    pub(super) fn newest(&self) -> Option<Age> {
+    pub(super) fn newest(&self) -> Option<EpochSeq> {
         let logged = self.transactions.iter().map(|logged| logged.header.next);
         logged.chain(self.positions.iter().copied()).map(age).max()
     }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use tidemark_protocol::{LocalId, Position, Seq};
 
-use super::evidence::{Age, Evidence, Goal, Logs, age, text};
-use super::{Found, Remains, Source};
+use super::evidence::{EpochSeq, Evidence, Goal, Logs, age, text};
+use super::{SearchResult, Source, SourceSet};
 
 /// A transaction in the log of one voter.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ pub(super) fn links(logs: &[Logs<'_>]) -> HashMap<LocalId, Vec<Link>> {
 /// The states that one source holds as committed.
 struct Side<'s> {
     source: &'s Source,
-    states: BTreeMap<Age, Position>,
+    states: BTreeMap<EpochSeq, Position>,
 }
 
 impl<'s> Side<'s> {
@@ -69,7 +69,7 @@ impl<'s> Side<'s> {
     }
 
     /// Returns the first position at which `other` is known to have a different state.
-    fn differs_from(&self, other: &Self, evidence: &Evidence<'s>) -> Option<Age> {
+    fn differs_from(&self, other: &Self, evidence: &Evidence<'s>) -> Option<EpochSeq> {
         let mut own = self.states.iter();
         let seen = own.find(|(at, state)| other.states.get(*at).is_some_and(|it| it != *state));
         let seen = seen.map(|(at, _)| *at);
@@ -87,7 +87,7 @@ impl<'s> Side<'s> {
         })
     }
 
-    fn describe(&self, at: Age) -> String {
+    fn describe(&self, at: EpochSeq) -> String {
         let of_epoch = self.states.keys().rfind(|it| it.0 == at.0);
         let newest = text(of_epoch.copied().unwrap_or(at));
         format!("{} (up to {newest})", self.source.name)
@@ -100,20 +100,20 @@ struct Fork {
     text: String,
 }
 
-impl Remains<'_> {
+impl SourceSet<'_> {
     /// Returns a message for each fork in the epoch of the recovered state.
-    pub(super) fn forks(&self, found: &Found<'_>) -> Vec<String> {
+    pub(super) fn forks(&self, found: &SearchResult<'_>) -> Vec<String> {
         let all = self.all_forks(found).into_iter();
         all.filter(|it| !it.is_earlier).map(|it| it.text).collect()
     }
 
     /// Returns a message about a fork that an earlier recovery resolved by taking one side.
-    pub(super) fn earlier_fork(&self, found: &Found<'_>) -> Option<String> {
+    pub(super) fn earlier_fork(&self, found: &SearchResult<'_>) -> Option<String> {
         let mut all = self.all_forks(found).into_iter();
         all.find(|it| it.is_earlier).map(|it| it.text)
     }
 
-    fn all_forks(&self, found: &Found<'_>) -> Vec<Fork> {
+    fn all_forks(&self, found: &SearchResult<'_>) -> Vec<Fork> {
         let (evidence, proved) = (&found.evidence, age(found.proved.position));
         // Forks do not matter for an exact bookmark, whose checksum selects the side.
         if matches!(found.goal, Goal::Exactly(_)) || self.sources.len() < 2 {

@@ -31,12 +31,12 @@ mod workspace;
 use std::{fmt, io};
 
 pub use self::evidence::Goal;
-pub use self::new_cell::{Abandoned, Recovery, make_cell, report};
+pub use self::new_cell::{AbandonedWrites, Recovery, make_cell, report};
 pub use self::options::Options;
 use self::source::Source;
 pub use self::source::local_folder;
 pub use self::sqlite_files::write_files;
-use self::surviving_copies::{Found, Remains};
+use self::surviving_copies::{SearchResult, SourceSet};
 use self::workspace::Workspace;
 
 /// Callbacks that stream text to the operator, because a recovery may take long.

@@ -18,20 +18,20 @@ use std::convert::Infallible;
 
 use tidemark_archive::RecordedTimes;
 use tidemark_catalogue::Catalogue;
-use tidemark_catalogue::epoch_ends::Fate;
+use tidemark_catalogue::epoch_ends::RestoreOutcome;
 use tidemark_engine::genesis_position;
 use tidemark_history::backup::BatchGap;
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::{Epoch, LocalId, Position, Seq, StateChecksum};
 
-use super::evidence::{Age, DatabaseLogs, Evidence, Goal, age, begins_with, text, timestamp};
-use super::{Found, Remains, Source};
+use super::evidence::{DatabaseLogs, EpochSeq, Evidence, Goal, age, begins_with, text, timestamp};
+use super::{SearchResult, Source, SourceSet};
 
 pub(crate) const DOUBTFUL_TIME: &str = "its state at that time cannot be told, because the leader's clock was wrong then, or this \
                                         machine's is now: give --at a bookmark, or leave it out for the newest state";
 
-const ANY_AGE: Age = (Epoch(u32::MAX), Seq(u64::MAX));
+const ANY_AGE: EpochSeq = (Epoch(u32::MAX), Seq(u64::MAX));
 const FIRST_WRITE: Position = Position {
     epoch: Epoch::FIRST,
     seq: Seq(1),
@@ -42,7 +42,11 @@ const FIRST_WRITE: Position = Position {
 const TORN_WITHIN_MS: u64 = 5 * 60 * 1000;
 
 /// Whether the state at `at` has writes that an earlier recovery discarded.
-pub(super) fn is_abandoned(evidence: &Evidence<'_>, catalogue: &Catalogue, mut at: Age) -> bool {
+pub(super) fn is_abandoned(
+    evidence: &Evidence<'_>,
+    catalogue: &Catalogue,
+    mut at: EpochSeq,
+) -> bool {
     let mut position = evidence.positions().find(|position| age(*position) == at);
     if let Some(first) = position {
         if first.checksum == genesis_position().checksum {
@@ -55,9 +59,9 @@ pub(super) fn is_abandoned(evidence: &Evidence<'_>, catalogue: &Catalogue, mut a
         }
     }
     match position.map(|position| catalogue.fate(evidence.database, position)) {
-        Some(Fate::Kept) => false,
-        Some(Fate::Lost { .. }) => true,
-        Some(Fate::Unrecorded) | None => {
+        Some(RestoreOutcome::Kept) => false,
+        Some(RestoreOutcome::Lost { .. }) => true,
+        Some(RestoreOutcome::Unrecorded) | None => {
             let mut epochs = evidence.epochs().into_iter();
             epochs.any(|first| first.epoch > at.0 && first.seq < at.1)
         }
@@ -66,10 +70,10 @@ pub(super) fn is_abandoned(evidence: &Evidence<'_>, catalogue: &Catalogue, mut a
 
 /// Whether the catalogue records that this database went through a recovery.
 pub(super) fn was_restored(catalogue: &Catalogue, database: LocalId) -> bool {
-    catalogue.fate(database, FIRST_WRITE) != Fate::Unrecorded
+    catalogue.fate(database, FIRST_WRITE) != RestoreOutcome::Unrecorded
 }
 
-impl Found<'_> {
+impl SearchResult<'_> {
     /// A short description of the recovered state, for the report.
     pub(crate) fn describe(&self, has_losses: bool) -> String {
         if has_losses && self.proved.from.is_empty() {
@@ -91,15 +95,15 @@ impl Found<'_> {
     }
 }
 
-impl Remains<'_> {
+impl SourceSet<'_> {
     /// Returns a message for each sign that the recovered state is older than the requested one.
-    pub(crate) fn losses(&self, found: &Found<'_>) -> Vec<String> {
+    pub(crate) fn losses(&self, found: &SearchResult<'_>) -> Vec<String> {
         let certain = self.certain_loss(found);
         let mut losses = Vec::from_iter(certain.or_else(|| self.cut_off_writes(found)));
         losses.extend(self.forks(found));
         losses.extend(self.doubtful_time(found));
         if !found.is_certain {
-            let damage = self.unexcused_damage(&found.evidence).into_iter();
+            let damage = self.uncovered_damage(&found.evidence).into_iter();
             losses.extend(damage.map(|damage| format!("later writes may be lost: {damage}")));
         }
         if losses.is_empty() && !found.is_certain && found.proved.from.is_empty() {
@@ -119,7 +123,7 @@ impl Remains<'_> {
     }
 
     /// Returns a message if a wrong clock may have put a transaction on the wrong side of the requested time.
-    pub(crate) fn doubtful_time(&self, found: &Found<'_>) -> Option<String> {
+    pub(crate) fn doubtful_time(&self, found: &SearchResult<'_>) -> Option<String> {
         let Goal::Time(time_ms) = found.goal else {
             return None;
         };
@@ -150,7 +154,7 @@ impl Remains<'_> {
     }
 
     /// Returns a message about writes that are known to be missing, or about why the sources cannot show whether any are.
-    pub(crate) fn certain_loss(&self, found: &Found<'_>) -> Option<String> {
+    pub(crate) fn certain_loss(&self, found: &SearchResult<'_>) -> Option<String> {
         let (evidence, proved) = (&found.evidence, age(found.proved.position));
         let newest = evidence.newest();
         if proved < found.wanted {
@@ -191,7 +195,7 @@ impl Remains<'_> {
     }
 
     /// Returns a message about the writes lost in a torn block. They were committed, because a history records no others.
-    fn cut_off_writes(&self, found: &Found<'_>) -> Option<String> {
+    fn cut_off_writes(&self, found: &SearchResult<'_>) -> Option<String> {
         let proved = age(found.proved.position);
         let histories = found.evidence.histories.iter();
         let mut histories = histories.filter(|(it, _)| !found.is_certain && !self.is_earlier(it));
@@ -210,7 +214,7 @@ impl Remains<'_> {
     pub(super) fn is_known_empty(&self, database: LocalId) -> bool {
         // A database is not empty if the catalogue records that a recovery kept its first write.
         let may_be_empty = |own: &Catalogue| {
-            own.get(database).is_some() && own.fate(database, FIRST_WRITE) != Fate::Kept
+            own.get(database).is_some() && own.fate(database, FIRST_WRITE) != RestoreOutcome::Kept
         };
         let mut sources = self.sources.iter().filter(|it| !self.is_earlier(it));
         sources.any(|source| {
@@ -219,7 +223,7 @@ impl Remains<'_> {
         })
     }
 
-    fn unexcused_damage(&self, evidence: &Evidence<'_>) -> Vec<String> {
+    fn uncovered_damage(&self, evidence: &Evidence<'_>) -> Vec<String> {
         let is_current = |source: &Source| !self.is_earlier(source);
         let logs = evidence.logs.iter();
         let logs: Vec<_> = logs.filter(|it| is_current(it.logs.voters[0])).collect();
@@ -228,7 +232,7 @@ impl Remains<'_> {
             let gaps = logs.replay.gaps.iter();
             damage.extend(gaps.map(|gap| format!("{}: {gap}", logs.name)));
         }
-        let is_excused = |source: &Source, newest: Option<Age>| {
+        let is_covered = |source: &Source, newest: Option<EpochSeq>| {
             let newest = newest.filter(|(_, seq)| *seq != Seq::ZERO);
             let has_all =
                 |it: &&DatabaseLogs<'_>| it.logs.replay.has_majority && it.newest() >= newest;
@@ -247,14 +251,14 @@ impl Remains<'_> {
                 format!("{folder} shows that the database was written to, and has no whole write")
             });
             let end = history.damaged_end.clone().or(torn).or(emptied);
-            let end = end.filter(|_| !is_excused(source, history.newest));
+            let end = end.filter(|_| !is_covered(source, history.newest));
             damage.extend(end.map(|end| format!("{}: {end}", source.name)));
         }
         for (source, files) in &evidence.files {
             let newest = files.positions.last().copied().map(age);
             let is_known = |checksum| evidence.identify(checksum, ANY_AGE).is_some();
             if files.may_be_ahead()
-                && !is_excused(source, newest)
+                && !is_covered(source, newest)
                 && !files.checksum().is_ok_and(is_known)
             {
                 let name = &source.name;
@@ -265,13 +269,13 @@ impl Remains<'_> {
         }
         for source in self.sources.iter().filter(|source| is_current(source)) {
             let gaps = source.gaps.iter();
-            let gaps = gaps.filter(|gap| !self.is_gap_excused(source, gap, evidence));
+            let gaps = gaps.filter(|gap| !self.is_gap_covered(source, gap, evidence));
             damage.extend(gaps.map(|gap| format!("{}: {}", source.name, gap.text)));
         }
         damage
     }
 
-    fn is_gap_excused(&self, backup: &Source, gap: &BatchGap, evidence: &Evidence<'_>) -> bool {
+    fn is_gap_covered(&self, backup: &Source, gap: &BatchGap, evidence: &Evidence<'_>) -> bool {
         let is_open = |gap: &BatchGap| !gap.continued.contains(&evidence.database);
         if !is_open(gap) {
             return true;
@@ -300,7 +304,11 @@ impl Remains<'_> {
     }
 
     /// Returns a message about writes that a source still has, and that an earlier recovery discarded.
-    pub(super) fn abandoned(&self, found: &Found<'_>, catalogue: &Catalogue) -> Option<String> {
+    pub(super) fn abandoned(
+        &self,
+        found: &SearchResult<'_>,
+        catalogue: &Catalogue,
+    ) -> Option<String> {
         let (evidence, epoch) = (&found.evidence, found.proved.position.epoch);
         let database = evidence.database;
         if found.goal != Goal::Newest {

@@ -10,7 +10,7 @@ use tidemark_host::timestamp;
 use tidemark_protocol::render::RowCollector;
 use tidemark_protocol::{DatabaseId, LocalId, Seq, ShortBookmark};
 
-use crate::{Goal, Remains};
+use crate::{Goal, SourceSet};
 
 const READ_WAIT: Duration = Duration::from_secs(60);
 
@@ -24,7 +24,7 @@ pub(crate) struct Moves {
 
 impl Moves {
     /// Reads the moves from the newest catalogue, which also records where a database was before it came to this cell.
-    pub(crate) fn read(remains: &Remains<'_>) -> anyhow::Result<Self> {
+    pub(crate) fn read(remains: &SourceSet<'_>) -> anyhow::Result<Self> {
         let (directory, id) = (remains.workspace.new_path(), LocalId::CATALOGUE);
         directory.create_dir()?;
         let file = Prepared::path_in(&directory);

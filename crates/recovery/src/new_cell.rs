@@ -24,7 +24,7 @@ use super::evidence::{Evidence, Goal, age, begins_with};
 use super::moves::Moves;
 use super::options::Keys;
 use super::surviving_copies::install;
-use super::{Found, Options, Output, Remains, Source, Workspace, cells};
+use super::{Options, Output, SearchResult, Source, SourceSet, Workspace, cells};
 
 /// A message lists at most this many databases.
 const NAMES_MAX: usize = 10;
@@ -38,7 +38,7 @@ const BEFORE_CELLS: &str = "it is from before other cells joined. It makes a clu
 
 /// How to treat writes that a source has and that an earlier recovery discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Abandoned {
+pub enum AbandonedWrites {
     /// Report the writes as lost. The operator named their source, and may expect them.
     IsLoss,
     /// Only print a note. The backups of earlier cells stay in a store, so they are found without being named.
@@ -51,7 +51,7 @@ pub struct Recovery<'a> {
     pub given: &'a [DiskPath],
     pub options: &'a Options,
     pub goal: Goal,
-    pub abandoned: Abandoned,
+    pub abandoned: AbandonedWrites,
     pub output: Output,
 }
 
@@ -61,7 +61,7 @@ impl Recovery<'_> {
         self,
         directory: &DiskPath,
         keys: &Keys,
-        work: impl FnOnce(&Remains<'_>) -> anyhow::Result<T>,
+        work: impl FnOnce(&SourceSet<'_>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let workspace = Workspace::within(directory, self.output)?;
         let unlock = |given: &DiskPath| match BackupStore::is_url(given) {
@@ -74,7 +74,7 @@ impl Recovery<'_> {
         };
         let given: anyhow::Result<Vec<_>> = self.given.iter().map(unlock).collect();
         let mut sources = Source::open_all(&given?, self.options, &workspace)?;
-        work(&Remains::begin(&mut sources, self.options, &workspace)?)
+        work(&SourceSet::begin(&mut sources, self.options, &workspace)?)
     }
 }
 
@@ -169,7 +169,11 @@ impl Target<'_> {
 }
 
 /// Writes the recovered databases and their histories into `data`. Returns the summary from [`find_all`].
-fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<String> {
+fn fill(
+    remains: &SourceSet<'_>,
+    recovery: Recovery<'_>,
+    data: &DiskPath,
+) -> anyhow::Result<String> {
     let workspace = remains.workspace;
     let target = Target {
         data,
@@ -210,7 +214,7 @@ fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &DiskPath) -> anyho
 /// Finds and prints the state of every database, and writes it below `target`. Returns the positions of those with content, and a
 /// summary of how complete the recovery is.
 fn find_all(
-    remains: &Remains<'_>,
+    remains: &SourceSet<'_>,
     recovery: Recovery<'_>,
     target: Option<&Target<'_>>,
 ) -> anyhow::Result<(HashMap<LocalId, Position>, String)> {
@@ -237,7 +241,9 @@ fn find_all(
         let found = found.with_context(|| format!("recover {name}"))?;
         let mut losses = remains.losses(&found);
         match (remains.abandoned(&found, &catalogue), recovery.abandoned) {
-            (Some(text), Abandoned::IsLoss) if database != LocalId::CATALOGUE => losses.push(text),
+            (Some(text), AbandonedWrites::IsLoss) if database != LocalId::CATALOGUE => {
+                losses.push(text)
+            }
             (Some(text), _) => remains.workspace.note(format!("{name}: {text}")),
             (None, _) => {}
         }
@@ -254,7 +260,7 @@ fn find_all(
             positions.insert(database, found.proved.position);
         }
     }
-    let mut lost = remains.lost_pasts(&listing, &catalogue)?;
+    let mut lost = remains.lost_histories(&listing, &catalogue)?;
     let mut gone = BTreeSet::new();
     for database in databases(remains)? {
         if catalogue.get(database).is_some() {
@@ -263,7 +269,7 @@ fn find_all(
         match remains.unlisted(database, &listing, &catalogue)? {
             None if lost.iter().any(|(local, _)| *local == database) => {}
             None => drop(gone.insert(database)),
-            Some(it) if it.is_of_earlier_cell && recovery.abandoned == Abandoned::IsNoted => {
+            Some(it) if it.is_of_earlier_cell && recovery.abandoned == AbandonedWrites::IsNoted => {
                 remains.workspace.note(format!("{}: {}", it.name, it.text));
             }
             Some(it) => {
@@ -291,7 +297,7 @@ fn find_all(
         };
         remains.workspace.note(format!(
             "the catalogue does not list {}: {why}. `tidemark recover --database UUID` gets such a database as a file",
-            some_of(&Vec::from_iter(gone))
+            short_list(&Vec::from_iter(gone))
         ));
     }
     let lost = Vec::from_iter(lost.into_iter().map(|(_, name)| name));
@@ -309,7 +315,7 @@ fn find_all(
         lacking.is_empty() || options.accept_loss,
         "writes to {} are missing, or may be, and nothing was written. Add sources that have them, or give them up with \
          --accept-loss",
-        some_of(&lacking)
+        short_list(&lacking)
     );
     if let Some(cell) = catalogue.cells().map(|cells| cells.own)
         && !options.rehearsal
@@ -327,12 +333,12 @@ fn find_all(
     let verdict = match (lacking.is_empty(), limit, is_known) {
         (false, ..) => format!(
             "lacks writes to {}, or may, and has the rest",
-            some_of(&lacking)
+            short_list(&lacking)
         ),
         (true, Some(_), false) => "has all that the sources have".to_owned(),
         (true, limit, _) if !lost.is_empty() => format!(
             "lacks the past of {}, and has the rest{}",
-            some_of(&lost),
+            short_list(&lost),
             limit.map_or("", |_| " up to the time of the sources' last record")
         ),
         (true, None, _) => "is complete".to_owned(),
@@ -342,12 +348,12 @@ fn find_all(
 }
 
 fn find<'s>(
-    remains: &'s Remains<'s>,
+    remains: &'s SourceSet<'s>,
     database: LocalId,
     (catalogue, moves): (&Catalogue, &Moves),
     goal: Goal,
     target: Option<&Target<'_>>,
-) -> anyhow::Result<Found<'s>> {
+) -> anyhow::Result<SearchResult<'s>> {
     let Some(target) = target else {
         return remains.state(database, Some(catalogue), goal, None);
     };
@@ -365,7 +371,10 @@ fn find<'s>(
     Ok(found)
 }
 
-fn no_catalogue(remains: &Remains<'_>, found: &Found<'_>) -> anyhow::Result<anyhow::Error> {
+fn no_catalogue(
+    remains: &SourceSet<'_>,
+    found: &SearchResult<'_>,
+) -> anyhow::Result<anyhow::Error> {
     if let Some(earliest) = found.earliest() {
         bail!("there is no catalogue of that time: {earliest}");
     }
@@ -378,12 +387,12 @@ fn no_catalogue(remains: &Remains<'_>, found: &Found<'_>) -> anyhow::Result<anyh
     Ok(anyhow::anyhow!(
         "a cell needs the catalogue, and no state of it can be proved: {why}. `tidemark recover --database UUID` gets a \
          database as a file; the sources have {}",
-        some_of(&all)
+        short_list(&all)
     ))
 }
 
 /// The databases of which any source has files or a history, without the catalogue.
-fn databases(remains: &Remains<'_>) -> anyhow::Result<BTreeSet<LocalId>> {
+fn databases(remains: &SourceSet<'_>) -> anyhow::Result<BTreeSet<LocalId>> {
     let mut all = BTreeSet::new();
     for source in &remains.sources {
         all.append(&mut source.all_databases()?);
@@ -392,7 +401,7 @@ fn databases(remains: &Remains<'_>) -> anyhow::Result<BTreeSet<LocalId>> {
     Ok(all)
 }
 
-fn some_of(all: &[impl ToString]) -> String {
+fn short_list(all: &[impl ToString]) -> String {
     let named: Vec<_> = all
         .iter()
         .take(NAMES_MAX)
@@ -405,7 +414,7 @@ fn some_of(all: &[impl ToString]) -> String {
 }
 
 /// Collects the ids of the last requests that led to the state, so that a client's retry does not run twice.
-fn requests(remains: &Remains<'_>, found: &Found<'_>, moves: &Moves) -> RestoredRequests {
+fn requests(remains: &SourceSet<'_>, found: &SearchResult<'_>, moves: &Moves) -> RestoredRequests {
     let (evidence, state) = (&found.evidence, found.proved.position);
     let mut requests = RestoredRequests::default();
     let blocks = evidence.histories.iter().flat_map(|(_, it)| &it.blocks);
@@ -451,7 +460,7 @@ fn requests(remains: &Remains<'_>, found: &Found<'_>, moves: &Moves) -> Restored
 }
 
 /// Returns a folder of histories with all transactions of the logs, so that a restore to an earlier time can be undone.
-fn keep_abandoned(remains: &Remains<'_>) -> anyhow::Result<DiskPath> {
+fn keep_abandoned(remains: &SourceSet<'_>) -> anyhow::Result<DiskPath> {
     let folder = remains.workspace.new_path();
     folder.create_dir().context("make a scratch folder")?;
     let logged = (remains.logs.iter()).flat_map(|it| it.replay.transactions.keys().copied());
@@ -469,11 +478,11 @@ fn keep_abandoned(remains: &Remains<'_>) -> anyhow::Result<DiskPath> {
 fn keep_logged(evidence: &Evidence<'_>, end: Position, directory: &DiskPath) -> anyhow::Result<()> {
     let by_end: HashMap<_, _> = evidence.logged().map(|it| (it.header.next, it)).collect();
     let last = by_end.get(&end);
-    let way = std::iter::successors(last, |logged| by_end.get(&logged.header.base));
-    let mut way: Vec<_> = way.collect();
+    let sequence = std::iter::successors(last, |logged| by_end.get(&logged.header.base));
+    let mut sequence: Vec<_> = sequence.collect();
     // The first record of a copied branch has no pages, so no history may begin with it.
-    way.pop_if(|first| first.read().is_ok_and(|record| is_copy(&record)));
-    let Some(first) = way.last() else {
+    sequence.pop_if(|first| first.read().is_ok_and(|record| is_copy(&record)));
+    let Some(first) = sequence.last() else {
         return Ok(());
     };
     let start = Start {
@@ -484,7 +493,7 @@ fn keep_logged(evidence: &Evidence<'_>, end: Position, directory: &DiskPath) -> 
     let mut history = Appender::begin(directory, start)?;
     let (mut block, mut bytes) = (Vec::new(), 0);
     // A running voter may have purged its log meanwhile. In that case its history has the remaining transactions.
-    for transaction in way.iter().rev().map_while(|logged| logged.read().ok()) {
+    for transaction in sequence.iter().rev().map_while(|logged| logged.read().ok()) {
         let length = transaction.encoded().len();
         if bytes + length > BLOCK_BYTES || block.len() == BLOCK_COUNT_MAX {
             history.append(&std::mem::take(&mut block))?;
@@ -497,7 +506,7 @@ fn keep_logged(evidence: &Evidence<'_>, end: Position, directory: &DiskPath) -> 
 }
 
 /// Returns the folders of all histories. Fully downloads each database from each cell's most up-to-date backup.
-fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<DiskPath>> {
+fn complete_histories(remains: &SourceSet<'_>) -> anyhow::Result<Vec<DiskPath>> {
     let backups: Vec<_> = remains.sources.iter().filter(|it| it.is_backup()).collect();
     let cells: BTreeSet<_> = backups.iter().map(|backup| backup.epoch).collect();
     let mut all = databases(remains)?;
@@ -507,7 +516,7 @@ fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<DiskPath>> {
             let mut ends = Vec::new();
             for backup in backups.iter().filter(|backup| backup.epoch == *cell) {
                 let newest = backup.history_of(database)?.and_then(|it| it.newest);
-                ends.push(((newest, !backup.has_more_of(database)), backup));
+                ends.push(((newest, !backup.is_partly_fetched(database)), backup));
             }
             if let Some(((_, false), backup)) = ends.into_iter().max_by_key(|(rank, _)| *rank) {
                 backup.fetch_all_of(database)?;
@@ -518,7 +527,7 @@ fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<DiskPath>> {
     for &database in &all {
         backups
             .iter()
-            .try_for_each(|it| it.drop_part_of(database))?;
+            .try_for_each(|it| it.drop_if_partial(database))?;
     }
     let folders = remains.sources.iter().filter_map(|it| it.history.clone());
     Ok(folders.filter(|folder| folder.exists()).collect())

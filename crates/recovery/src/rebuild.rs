@@ -12,26 +12,26 @@ use std::collections::{HashMap, HashSet};
 use std::io::{self, Read as _};
 
 use anyhow::Context as _;
-use tidemark_archive::{ArchiveError, Salvaged, read_state};
+use tidemark_archive::{ArchiveError, SalvagedBlock, read_state};
 use tidemark_consensus::{LoggedTransaction, is_copy};
 use tidemark_engine::{Owner, Stored, genesis_position, page_hash};
 use tidemark_history::PAGES;
 use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum, with_causes};
 
-use super::evidence::{Age, Evidence, age, begins_with};
+use super::evidence::{EpochSeq, Evidence, age, begins_with};
 use super::{Source, Workspace};
 
 /// A rebuilt state whose pages matched the checksum in its position.
 #[derive(Clone, Debug)]
-pub(crate) struct Proved {
+pub(crate) struct VerifiedState {
     pub(crate) position: Position,
     pub(super) bytes: u64,
     /// The sources of the state's pages, in the order in which they were used.
     pub(super) from: Vec<String>,
 }
 
-impl std::fmt::Display for Proved {
+impl std::fmt::Display for VerifiedState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.from.is_empty() {
             return write!(f, "empty: no write to it was found");
@@ -45,7 +45,7 @@ impl std::fmt::Display for Proved {
 enum Start<'p> {
     Files(&'p Source, &'p Stored),
     Image(&'p Source, &'p DiskPath, Position),
-    Origin(&'p DiskPath, &'p Proved),
+    Origin(&'p DiskPath, &'p VerifiedState),
     Empty,
 }
 
@@ -53,11 +53,11 @@ enum Start<'p> {
 /// the first state of a branch, in a database file.
 pub(super) fn prove(
     evidence: &Evidence<'_>,
-    origin: Option<(&DiskPath, &Proved)>,
-    limit: Age,
+    origin: Option<(&DiskPath, &VerifiedState)>,
+    limit: EpochSeq,
     file: Option<&DiskPath>,
     workspace: &Workspace,
-) -> anyhow::Result<Proved> {
+) -> anyhow::Result<VerifiedState> {
     // Collect the states that a rebuild can start from, each with the newest position that it may be at.
     let mut starts = Vec::new();
     for (source, files) in &evidence.files {
@@ -79,10 +79,11 @@ pub(super) fn prove(
     starts.sort_by_key(|(newest, _)| Reverse(*newest));
     let mut rebuild = Rebuild::new(evidence, limit, workspace);
     let draft = file.map(|_| workspace.new_path());
-    let mut best: Option<Proved> = None;
+    let mut best: Option<VerifiedState> = None;
     for (newest, start) in starts {
         // Skip older starting states of the same epoch: they would get no further than the best result so far.
-        let is_useless = |at: Age| at == limit || at.0 == limit.0 && newest.unwrap_or(limit) <= at;
+        let is_useless =
+            |at: EpochSeq| at == limit || at.0 == limit.0 && newest.unwrap_or(limit) <= at;
         if best
             .as_ref()
             .is_some_and(|best| is_useless(age(best.position)))
@@ -114,24 +115,24 @@ pub(super) fn prove(
 
 struct Rebuild<'p> {
     evidence: &'p Evidence<'p>,
-    limit: Age,
+    limit: EpochSeq,
     workspace: &'p Workspace,
     epochs: Vec<Position>,
     /// The transactions of the logs by the position at which they begin, each with the name of its logs.
     logged: HashMap<Position, (&'p str, &'p LoggedTransaction)>,
     /// The blocks that could not be read or gave a wrong checksum.
-    failed: HashSet<*const Salvaged>,
+    failed: HashSet<*const SalvagedBlock>,
 }
 
 /// A block or a log entry that leads to a later state.
 #[derive(Clone, Copy)]
 enum Step<'p> {
-    Block(&'p Salvaged),
+    Block(&'p SalvagedBlock),
     Logged(&'p LoggedTransaction),
 }
 
 impl<'p> Rebuild<'p> {
-    fn new(evidence: &'p Evidence<'p>, limit: Age, workspace: &'p Workspace) -> Self {
+    fn new(evidence: &'p Evidence<'p>, limit: EpochSeq, workspace: &'p Workspace) -> Self {
         let mut logged = HashMap::new();
         for part in &evidence.logs {
             let all = part.transactions.iter();
@@ -152,7 +153,11 @@ impl<'p> Rebuild<'p> {
 
     /// Applies transactions for as long as there are any. Returns `None` if the result does not match its checksum. Fails only if
     /// `file` cannot be written.
-    fn run(&mut self, start: Start<'p>, file: Option<&DiskPath>) -> io::Result<Option<Proved>> {
+    fn run(
+        &mut self,
+        start: Start<'p>,
+        file: Option<&DiskPath>,
+    ) -> io::Result<Option<VerifiedState>> {
         // If a block or log entry corrupts the pages, exclude it and restart the rebuild.
         'again: loop {
             let mut draft = Draft::new(file)?;
@@ -186,7 +191,7 @@ impl<'p> Rebuild<'p> {
             }
             let is_proved = draft.checksum == at.checksum;
             let bytes = draft.finish()?;
-            return Ok(is_proved.then(|| Proved {
+            return Ok(is_proved.then(|| VerifiedState {
                 position: at,
                 bytes,
                 from: from.into_iter().map(str::to_owned).collect(),
@@ -304,7 +309,7 @@ impl<'p> Rebuild<'p> {
     /// Applies the transactions of a block that follow `at`, up to the limit or to the end of the epoch. `None`: it has none.
     fn apply(
         &self,
-        block: &Salvaged,
+        block: &SalvagedBlock,
         mut read: tidemark_archive::block::Block<DiskFile>,
         at: Position,
         draft: &mut Draft,

@@ -16,7 +16,7 @@ use tidemark_engine::Stored;
 use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
 use tidemark_history::history_is_whole;
 use tidemark_host::data_directory::{ARCHIVE, DATABASES, IDENTITY, LOCK, SET_ASIDE};
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_primary::restore_is_unfinished;
 use tidemark_protocol::{CatalogueEntry, Epoch, LocalId, Position};
 use tidemark_server::config::JurisdictionStore;
@@ -60,12 +60,12 @@ pub(crate) struct Source {
 #[derive(Debug)]
 struct Backup {
     fetch: Download,
-    fetched: RefCell<HashMap<LocalId, Fetched>>,
+    fetched: RefCell<HashMap<LocalId, FetchProgress>>,
 }
 
 /// How much of a database's history was fetched.
 #[derive(Debug)]
-enum Fetched {
+enum FetchProgress {
     LastSegment(DiskPath),
     All,
 }
@@ -327,12 +327,12 @@ impl Source {
                 match last.with_context(|| self.fetching(database))? {
                     Some(path) => {
                         let mut fetched = fetched.borrow_mut();
-                        fetched.insert(database, Fetched::LastSegment(path));
+                        fetched.insert(database, FetchProgress::LastSegment(path));
                     }
                     None => self.fetch_all_of(database)?,
                 }
             }
-            if let Some(Fetched::LastSegment(path)) = fetched.borrow().get(&database) {
+            if let Some(FetchProgress::LastSegment(path)) = fetched.borrow().get(&database) {
                 return Ok(Some(Salvage::of_segment(path)));
             }
         }
@@ -348,10 +348,13 @@ impl Source {
     }
 
     /// Whether the source is a backup from which this database's history is not fully downloaded yet.
-    pub(super) fn has_more_of(&self, database: LocalId) -> bool {
+    pub(super) fn is_partly_fetched(&self, database: LocalId) -> bool {
         let backup = self.backup.as_ref();
         backup.is_some_and(|backup| {
-            !matches!(backup.fetched.borrow().get(&database), Some(Fetched::All))
+            !matches!(
+                backup.fetched.borrow().get(&database),
+                Some(FetchProgress::All)
+            )
         })
     }
 
@@ -360,11 +363,14 @@ impl Source {
             // Ignore the list of missing parts: they show up later as damage in the downloaded files.
             let all = Handle::current().block_on(fetch.database(database));
             all.with_context(|| self.fetching(database))?;
-            fetched.borrow_mut().insert(database, Fetched::All);
+            fetched.borrow_mut().insert(database, FetchProgress::All);
             // Fetch the parent too, because a branch's history may link to it. An unreadable link shows up later as damage.
             if let Ok(Some(tidemark_archive::Link { origin, .. })) =
                 tidemark_archive::Link::read(&fetch.folder().join(database.to_string()))
-                && !matches!(fetched.borrow().get(&origin.database), Some(Fetched::All))
+                && !matches!(
+                    fetched.borrow().get(&origin.database),
+                    Some(FetchProgress::All)
+                )
             {
                 self.fetch_all_of(origin.database)?;
             }
@@ -373,12 +379,12 @@ impl Source {
     }
 
     /// Removes a partly downloaded history from the workspace. A complete one stays.
-    pub(super) fn drop_part_of(&self, database: LocalId) -> anyhow::Result<()> {
+    pub(super) fn drop_if_partial(&self, database: LocalId) -> anyhow::Result<()> {
         let Some(Backup { fetch, fetched }) = &self.backup else {
             return Ok(());
         };
         let folder = fetch.folder().join(database.to_string());
-        if self.has_more_of(database) && folder.exists() {
+        if self.is_partly_fetched(database) && folder.exists() {
             fetched.borrow_mut().remove(&database);
             folder
                 .remove_dir_all()
@@ -413,7 +419,7 @@ fn is_running(directory: &DiskPath) -> bool {
 
 /// Lists the folders in a directory, sorted by name. A missing directory has none.
 fn folders(directory: &DiskPath) -> anyhow::Result<Vec<DiskPath>> {
-    let listed = if_there(directory.list()).map(Option::unwrap_or_default);
+    let listed = if_exists(directory.list()).map(Option::unwrap_or_default);
     let mut paths = listed.with_context(|| format!("list '{}'", directory.display()))?;
     paths.retain(|path| path.is_dir());
     paths.sort_unstable();

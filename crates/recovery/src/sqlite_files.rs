@@ -12,7 +12,7 @@ use tidemark_protocol::{Bookmark, DatabaseId, LocalId, Moment, Seq};
 use crate::losses::DOUBTFUL_TIME;
 use crate::moves::Moves;
 use crate::options::Keys;
-use crate::{Found, Goal, Recovery, Remains};
+use crate::{Goal, Recovery, SearchResult, SourceSet};
 
 /// Writes each of `databases` as a SQLite file into the folder `data`. A bookmark in `at` takes the place of the goal.
 pub fn write_files(
@@ -39,7 +39,7 @@ pub fn write_files(
 }
 
 fn write_each(
-    remains: &Remains<'_>,
+    remains: &SourceSet<'_>,
     recovery: Recovery<'_>,
     data: &DiskPath,
     databases: &[String],
@@ -118,8 +118,8 @@ fn write_each(
 /// Resolves a name or UUID. Also returns warnings if the catalogue may be stale, so that the name may have been reassigned.
 fn resolve(
     name: &str,
-    remains: &Remains<'_>,
-    names: &Found<'_>,
+    remains: &SourceSet<'_>,
+    names: &SearchResult<'_>,
     catalogue: Option<&Catalogue>,
 ) -> anyhow::Result<(DatabaseId, Vec<String>)> {
     if catalogue.is_none()

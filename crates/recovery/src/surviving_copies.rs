@@ -16,8 +16,8 @@ use tidemark_engine::{Control, Database, Prepared, genesis_position};
 use tidemark_host::DiskPath;
 use tidemark_protocol::{Epoch, LocalId, Position, Seq};
 
-use super::evidence::{Age, Evidence, Goal, Logs, age};
-use super::rebuild::{self, Proved};
+use super::evidence::{EpochSeq, Evidence, Goal, Logs, age};
+use super::rebuild::{self, VerifiedState};
 use super::{Options, Source, Workspace, cells, forks, uncatalogued};
 
 /// The timeout for reading a catalogue.
@@ -27,7 +27,7 @@ const NAMES_MAX: usize = 5;
 
 /// The sources of one cluster.
 #[derive(Debug)]
-pub(crate) struct Remains<'s> {
+pub(crate) struct SourceSet<'s> {
     pub(super) sources: Vec<&'s Source>,
     pub(super) logs: Vec<Logs<'s>>,
     /// The epoch of the newest cell.
@@ -41,12 +41,12 @@ pub(crate) struct Remains<'s> {
 
 /// The result of the search for a state.
 #[derive(Debug)]
-pub(crate) struct Found<'s> {
+pub(crate) struct SearchResult<'s> {
     /// The newest state that was rebuilt and verified, or the empty database if there is none.
-    pub(crate) proved: Proved,
+    pub(crate) proved: VerifiedState,
     pub(super) goal: Goal,
     /// The position that the recovered state should reach.
-    pub(super) wanted: Age,
+    pub(super) wanted: EpochSeq,
     /// Whether the sources leave no doubt that `wanted` is the state of the goal.
     pub(super) is_certain: bool,
     pub(super) evidence: Evidence<'s>,
@@ -56,7 +56,7 @@ pub(crate) struct Found<'s> {
     pub(super) deletions: Vec<Deletion>,
 }
 
-impl<'s> Remains<'s> {
+impl<'s> SourceSet<'s> {
     /// Reads the catalogue of each source, and selects the sources of the cluster to recover.
     pub(crate) fn begin(
         sources: &'s mut [Source],
@@ -68,7 +68,7 @@ impl<'s> Remains<'s> {
                 workspace.note(damage);
             }
             let (epoch, catalogue, at, links) = {
-                let alone = Remains::of(vec![&*source], workspace)?;
+                let alone = SourceSet::of(vec![&*source], workspace)?;
                 let (found, catalogue) = alone.catalogue(Goal::Newest)?;
                 let epoch = found.evidence.newest().map(|newest| newest.age.0);
                 let at = catalogue.as_ref().map(|_| found.proved.position);
@@ -172,7 +172,10 @@ impl<'s> Remains<'s> {
     }
 
     /// Rebuilds the catalogue and reads it. The catalogue is `None` if no state of it could be verified.
-    pub(crate) fn catalogue(&self, goal: Goal) -> anyhow::Result<(Found<'_>, Option<Catalogue>)> {
+    pub(crate) fn catalogue(
+        &self,
+        goal: Goal,
+    ) -> anyhow::Result<(SearchResult<'_>, Option<Catalogue>)> {
         let directory = self.workspace.new_path();
         directory
             .create_dir()
@@ -193,7 +196,7 @@ impl<'s> Remains<'s> {
         catalogue: Option<&Catalogue>,
         goal: Goal,
         file: Option<&DiskPath>,
-    ) -> anyhow::Result<Found<'_>> {
+    ) -> anyhow::Result<SearchResult<'_>> {
         let mut found = self.find(database, goal, file)?;
         if goal == Goal::Newest && found.proved.position.seq == Seq::ZERO {
             // The database looks empty, but the origin of one of its branches may show that it had content.
@@ -213,7 +216,7 @@ impl<'s> Remains<'s> {
         let parent = self.find(origin.database, goal, Some(&draft))?.proved;
         if parent.position == origin.position {
             let position = origin.first();
-            let first = Proved { position, ..parent };
+            let first = VerifiedState { position, ..parent };
             let first = Some((&draft, &first));
             found.proved =
                 rebuild::prove(&found.evidence, first, found.wanted, file, self.workspace)?;
@@ -229,7 +232,7 @@ impl<'s> Remains<'s> {
         database: LocalId,
         goal: Goal,
         file: Option<&DiskPath>,
-    ) -> anyhow::Result<Found<'_>> {
+    ) -> anyhow::Result<SearchResult<'_>> {
         loop {
             let evidence = self.evidence(database, goal)?;
             let newest = evidence.newest().map(|newest| newest.age);
@@ -245,12 +248,12 @@ impl<'s> Remains<'s> {
             let proved = rebuild::prove(&evidence, None, wanted, file, self.workspace)?;
             let is_done = age(proved.position) == wanted && (is_certain || wanted >= newest);
             let more = evidence.histories.iter();
-            let more = more.filter(|(source, _)| !is_done && source.has_more_of(database));
+            let more = more.filter(|(source, _)| !is_done && source.is_partly_fetched(database));
             let more = more.max_by_key(|(_, history)| history.newest);
             match more.map(|(source, _)| *source) {
                 Some(source) => source.fetch_all_of(database)?,
                 None => {
-                    return Ok(Found {
+                    return Ok(SearchResult {
                         proved,
                         goal,
                         wanted,
@@ -328,7 +331,7 @@ pub(super) fn install(directory: &DiskPath, database: LocalId, at: Position) -> 
 }
 
 /// Installs and reads the rebuilt catalogue. Also fills the catalogue-only fields of `found`.
-fn read_catalogue(directory: &DiskPath, found: &mut Found<'_>) -> anyhow::Result<Catalogue> {
+fn read_catalogue(directory: &DiskPath, found: &mut SearchResult<'_>) -> anyhow::Result<Catalogue> {
     install(directory, LocalId::CATALOGUE, found.proved.position)?;
     let options = tidemark_engine::Options::default();
     let opened = Database::open(directory, LocalId::CATALOGUE, &options)?;

@@ -21,11 +21,11 @@ use tidemark_protocol::{LocalId, Position, Seq, ValueRef};
 
 use super::evidence::{Evidence, Goal, age, text};
 use super::losses::{is_abandoned, was_restored};
-use super::{Found, Remains, Source};
+use super::{SearchResult, Source, SourceSet};
 
 /// A database with writes that the new cell would lack.
 #[derive(Debug)]
-pub(super) struct Unlisted {
+pub(super) struct UnlistedDatabase {
     /// The database's name if a source has it, or else its UUID.
     pub(super) name: String,
     pub(super) text: String,
@@ -33,14 +33,14 @@ pub(super) struct Unlisted {
     pub(super) is_of_earlier_cell: bool,
 }
 
-impl Remains<'_> {
+impl SourceSet<'_> {
     /// Checks a database that `catalogue` does not list. `None`: omitting it loses nothing. `listing` is the catalogue's search.
     pub(super) fn unlisted(
         &self,
         database: LocalId,
-        listing: &Found<'_>,
+        listing: &SearchResult<'_>,
         catalogue: &Catalogue,
-    ) -> anyhow::Result<Option<Unlisted>> {
+    ) -> anyhow::Result<Option<UnlistedDatabase>> {
         let is_deleted = listing.changed.contains(&database) || was_restored(catalogue, database);
         if is_deleted || listing.is_certain {
             return Ok(None);
@@ -83,7 +83,7 @@ impl Remains<'_> {
                 && !listed.iter().any(|(_, _, at)| is_built_on(*at))
         };
         let is_earlier = |source: &Source| self.is_earlier(source);
-        Ok(is_missing.then(|| Unlisted {
+        Ok(is_missing.then(|| UnlistedDatabase {
             name: listed.first().map_or_else(
                 || database.to_string(),
                 |(_, entry, _)| entry.final_name().to_owned(),
@@ -102,7 +102,7 @@ impl Remains<'_> {
 }
 
 /// When the transaction that led to the state was committed, in milliseconds since 1970.
-fn written_ms(found: &Found<'_>) -> Option<u64> {
+fn written_ms(found: &SearchResult<'_>) -> Option<u64> {
     let (evidence, state) = (&found.evidence, found.proved.position);
     let blocks = evidence.histories.iter().flat_map(|(_, it)| &it.blocks);
     let kept = blocks.map(|block| (block.header.last, block.header.clock_ms));

@@ -26,7 +26,7 @@ use tidemark_client::{ClientBuilder, NodeStatus, Role};
 use tidemark_consensus::VoterFiles;
 use tidemark_engine::{Depth, Finding, Inspection, Severity};
 use tidemark_host::data_directory::{DATABASES, copy_in};
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::{DatabaseId, LocalId, NodeId, Position, Seq};
 use tidemark_server::{Identity, IdleDirectory, read_key_file, unlock_folder};
 use tokio::time::timeout;
@@ -61,7 +61,7 @@ pub struct Unread(String);
 
 /// The results of the inspection.
 #[derive(Debug)]
-pub struct Inspected {
+pub struct NodeInspection {
     pub identity: Identity,
     /// The log and the other files that only a voter has.
     pub voter: Option<VoterFiles>,
@@ -83,7 +83,7 @@ pub fn unlock(directory: &DiskPath, key_file: Option<&Path>) -> anyhow::Result<D
 pub async fn run(
     options: Options<'_>,
     connect: Connect<'_>,
-    report: fn(&Inspected) -> anyhow::Result<()>,
+    report: fn(&NodeInspection) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let shown = options.directory.display();
     let unseen = || Unread(format!("'{shown}' was not looked at"));
@@ -114,7 +114,7 @@ pub async fn run(
     Err(Unread(format!("{unread} files of '{shown}' could not be read")).into())
 }
 
-impl Inspected {
+impl NodeInspection {
     pub fn all(&self) -> impl Iterator<Item = &Finding> {
         let of_voter = self.voter.iter().flat_map(|voter| &voter.findings);
         let of_databases = self.databases.values().flat_map(|seen| &seen.findings);
@@ -131,7 +131,11 @@ impl Inspected {
     }
 }
 
-fn inspect(directory: &DiskPath, identity: Identity, depth: Depth) -> anyhow::Result<Inspected> {
+fn inspect(
+    directory: &DiskPath,
+    identity: Identity,
+    depth: Depth,
+) -> anyhow::Result<NodeInspection> {
     let voter = (identity.role == Role::Primary)
         .then(|| tidemark_consensus::inspect(directory, identity.node));
     let findings = match &voter {
@@ -140,7 +144,7 @@ fn inspect(directory: &DiskPath, identity: Identity, depth: Depth) -> anyhow::Re
     };
     let mut databases = BTreeMap::new();
     let root = directory.join(DATABASES);
-    let entries = if_there(root.list()).map(Option::unwrap_or_default);
+    let entries = if_exists(root.list()).map(Option::unwrap_or_default);
     for path in entries.with_context(|| Unread(format!("'{}' was not listed", root.display())))? {
         let Ok(id) = path.name().parse::<LocalId>() else {
             continue; // what a deletion left
@@ -150,7 +154,8 @@ fn inspect(directory: &DiskPath, identity: Identity, depth: Depth) -> anyhow::Re
             seen.findings
                 .extend(tidemark_consensus::inspect_requests(&path));
             let durable = voter.durable.get(&id);
-            seen.findings.extend(older(&path, seen.position, durable));
+            seen.findings
+                .extend(check_not_stale(&path, seen.position, durable));
         }
         databases.insert(id, seen);
     }
@@ -162,7 +167,7 @@ fn inspect(directory: &DiskPath, identity: Identity, depth: Depth) -> anyhow::Re
     });
     // Ignore errors: the explanations do not affect the result, and a new node has no catalogue yet.
     let local_ids = sound.and_then(|_| local_ids::explain(&root).ok());
-    Ok(Inspected {
+    Ok(NodeInspection {
         local_ids: local_ids.unwrap_or_default(),
         identity,
         voter,
@@ -172,7 +177,7 @@ fn inspect(directory: &DiskPath, identity: Identity, depth: Depth) -> anyhow::Re
 }
 
 /// Reports files that are older than the start of the log. They must have been copied there.
-fn older(
+fn check_not_stale(
     path: &DiskPath,
     position: Option<Position>,
     durable: Option<&Position>,
@@ -188,7 +193,7 @@ fn older(
 
 async fn repair(
     options: &Options<'_>,
-    seen: &Inspected,
+    seen: &NodeInspection,
     connect: Connect<'_>,
 ) -> anyhow::Result<()> {
     let out = options.output;
@@ -239,7 +244,7 @@ async fn repair(
                     aside.display()
                 )?;
             }
-            Some(_) if tidemark_engine::is_marked(&directory) => {
+            Some(_) if tidemark_engine::is_marked_damaged(&directory) => {
                 writeln!(
                     out,
                     "{id}: marked before; the voter fetches it when it starts"
@@ -300,7 +305,7 @@ async fn holder(
     }
     let mut refusals = Vec::new();
     for (node, url) in &voter.others {
-        let asked = timeout(PEER_WAIT, has(*node, url, id, least, connect)).await;
+        let asked = timeout(PEER_WAIT, check_peer_copy(*node, url, id, least, connect)).await;
         match asked.unwrap_or_else(|_| bail!("no answer in {PEER_WAIT:?}")) {
             Ok(()) => return Ok(url.clone()),
             Err(error) => refusals.push(format!("voter {node} at {url}: {error:#}")),
@@ -313,7 +318,7 @@ async fn holder(
 }
 
 /// Fails unless the voter at `url` has an intact copy no older than `least`.
-async fn has(
+async fn check_peer_copy(
     node: NodeId,
     url: &str,
     id: LocalId,
@@ -324,7 +329,7 @@ async fn has(
     let status = timeout(STATUS_WAIT, client.node_status()).await;
     is_voter(&status.context("no answer")??, node)?;
     let found = client
-        .verify_database(&name_to_ask(id.uuid_if_first()))
+        .verify_database(&request_name(id.uuid_if_first()))
         .await?;
     if !found.intact {
         bail!(
@@ -337,7 +342,7 @@ async fn has(
 }
 
 /// Returns the name for a database in requests to nodes. That is its UUID, since a user's database may be called `catalogue`.
-pub fn name_to_ask(id: DatabaseId) -> String {
+pub fn request_name(id: DatabaseId) -> String {
     match id {
         DatabaseId::CATALOGUE => CATALOGUE.to_owned(),
         other => other.to_string(),

@@ -36,11 +36,11 @@ impl Default for DatabaseConfig {
 }
 
 impl DatabaseConfig {
-    /// Returns the rule for closing idle databases, on a node that scans for them every `look_every`.
-    pub fn idle_rule(&self, look_every: Duration) -> IdleRule {
-        let looks = self.idle_wait.as_millis() / look_every.as_millis().max(1);
+    /// Returns the rule for closing idle databases, on a node that scans for them every `scan_every`.
+    pub fn idle_rule(&self, scan_every: Duration) -> IdleRule {
+        let scans = self.idle_wait.as_millis() / scan_every.as_millis().max(1);
         IdleRule {
-            looks_max: u64::try_from(looks.max(1)).unwrap_or(u64::MAX),
+            scans_max: u64::try_from(scans.max(1)).unwrap_or(u64::MAX),
             open_max: self.open_max,
         }
     }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidemark_engine::LOCK_PAGE;
-use tidemark_protocol::embedded::{Generations, Wanted};
+use tidemark_protocol::embedded::{Generations, PullTarget};
 use tidemark_protocol::{LocalId, PageNo, Position, Term};
 
 /// A generation ends when it has more frames than this and more than the database has pages. SQLite would checkpoint at about this
@@ -38,7 +38,7 @@ const FRAMES_MAX: usize = 1024;
 /// The range of a database name's first generation: above those of releases that counted from 1, and far below 2^32.
 const FIRST: Range<u32> = 1 << 24..1 << 30;
 /// How many generation numbers a recovered cell skips. The lost cell may have used some after the backup was made.
-const LEFT_OUT: Range<u32> = 1 << 22..1 << 26;
+const SKIPPED: Range<u32> = 1 << 22..1 << 26;
 /// A new range of generations has at least this many numbers left below `u32::MAX`.
 const ROOM_MIN: u32 = 1 << 28;
 
@@ -69,7 +69,7 @@ pub fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
         let offset = u128::from_le_bytes(random) % u128::from(range.end - range.start);
         range.start + u32::try_from(offset).expect("less than the length of the range")
     };
-    let later = known.and_then(|known| known.max(FIRST.start).checked_add(within(LEFT_OUT)));
+    let later = known.and_then(|known| known.max(FIRST.start).checked_add(within(SKIPPED)));
     let later = later.filter(|later| *later <= u32::MAX - ROOM_MIN);
     later.unwrap_or_else(|| within(FIRST))
 }
@@ -94,7 +94,7 @@ pub enum Reply {
      files, and it begins anew. It asks for frame {frame} of generation {generation}; the database has generations {first} \
      to {newest}"
 )]
-pub struct UnknownPlace {
+pub struct UnknownFrame {
     first: u32,
     generation: u32,
     frame: u32,
@@ -166,12 +166,12 @@ impl PageLog {
     }
 
     /// Returns the reply to a request, for a state with `pages` pages.
-    pub fn reply(&self, wanted: Wanted, pages: u32) -> Result<Reply, UnknownPlace> {
+    pub fn reply(&self, wanted: PullTarget, pages: u32) -> Result<Reply, UnknownFrame> {
         let Generations { full, newest, .. } = self.generations;
         let (generation, frame) = match wanted {
-            Wanted::Generation => return Ok(Reply::Newest(newest)),
-            Wanted::File { generation } => (generation, 1),
-            Wanted::Frames { generation, from } => (generation, from),
+            PullTarget::Generation => return Ok(Reply::Newest(newest)),
+            PullTarget::File { generation } => (generation, 1),
+            PullTarget::Frames { generation, from } => (generation, from),
         };
         let had = usize::try_from(frame).unwrap_or(usize::MAX).max(1) - 1;
         let missing = self.written.get(had..);
@@ -179,17 +179,17 @@ impl PageLog {
         let has_nothing = (generation, had) == (1, 0);
         let is_ours = has_nothing || (self.first..=newest).contains(&generation);
         if !is_ours || (generation == newest && missing.is_none()) {
-            return Err(UnknownPlace {
+            return Err(UnknownFrame {
                 first: self.first,
                 generation,
                 frame,
                 newest,
             });
         }
-        if matches!(wanted, Wanted::File { .. }) {
+        if matches!(wanted, PullTarget::File { .. }) {
             return Ok(Reply::File);
         }
-        let there = |page: &PageNo| page.0 <= pages && *page != LOCK_PAGE;
+        let exists = |page: &PageNo| page.0 <= pages && *page != LOCK_PAGE;
         let (wanted_pages, count): (BTreeSet<PageNo>, _) = match missing {
             Some(missing) if generation == newest && !missing.is_empty() => {
                 (missing.iter().copied().collect(), missing.len())
@@ -200,7 +200,7 @@ impl PageLog {
             _ if had == 0 && generation == newest - 1 => (self.since.clone(), 0),
             _ => return Ok(Reply::Newest(newest)),
         };
-        let mut wanted_pages: Vec<_> = wanted_pages.into_iter().filter(there).collect();
+        let mut wanted_pages: Vec<_> = wanted_pages.into_iter().filter(exists).collect();
         if wanted_pages.is_empty() {
             // A reply needs at least one frame, and every database has this page.
             wanted_pages.push(PageNo(1));

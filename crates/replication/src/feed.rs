@@ -39,24 +39,24 @@ pub enum After {
 #[derive(Debug)]
 pub struct Feed {
     bytes_max: usize,
-    recent: Mutex<Recent>,
+    recent: Mutex<FeedBuffer>,
     subscribers: Mutex<Vec<Weak<Subscriber>>>,
 }
 
 #[derive(Debug)]
-struct Recent {
+struct FeedBuffer {
     databases: HashMap<LocalId, Tail>,
     /// The eviction queue: the database of each transaction, oldest first. Excludes those spared by a `Hold`.
     order: VecDeque<LocalId>,
     bytes: Reservation,
-    held: BTreeMap<LocalId, Held>,
+    held: BTreeMap<LocalId, HoldCounts>,
     /// The sum of the newest sequence numbers of all databases.
     commits: u64,
 }
 
 /// Counts a database's `Hold` guards, and the transactions spared from eviction, which are the oldest of its `Tail`.
 #[derive(Debug, Default)]
-struct Held {
+struct HoldCounts {
     holds: usize,
     spared: usize,
     bytes: usize,
@@ -100,7 +100,7 @@ impl Feed {
     pub fn new(memory: Pool) -> Self {
         Self {
             bytes_max: memory.size(),
-            recent: Mutex::new(Recent {
+            recent: Mutex::new(FeedBuffer {
                 databases: HashMap::new(),
                 order: VecDeque::new(),
                 bytes: Reservation::empty(memory, Holder::NODE),
@@ -319,7 +319,7 @@ impl Feed {
     }
 }
 
-impl Recent {
+impl FeedBuffer {
     fn drop_oldest(&mut self, spared_bytes_max: usize) {
         let Some(database) = self.order.pop_front() else {
             return;

@@ -35,7 +35,7 @@ const COPIES_PER_SECOND_MAX: u32 = 50;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How often a scrub round saves its progress.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
-const PLACE_FILE: &str = "scrub";
+const PROGRESS_FILE: &str = "scrub";
 
 /// The scrub's access to a node's copies of databases.
 pub trait ScrubbedCopies: Send + Sync {
@@ -77,7 +77,7 @@ pub struct Scrub {
 }
 
 /// The scrub's progress: the current database, and how many of its pages were read.
-type Place = (LocalId, u32);
+type Progress = (LocalId, u32);
 
 struct Task<C> {
     scrub: Scrub,
@@ -98,7 +98,7 @@ impl Scrub {
             saved_at: Instant::now(),
         };
         sleep(pause).await;
-        let mut resumed = task.with_place_file(read_place).await.flatten();
+        let mut resumed = task.with_progress_file(read_progress).await.flatten();
         task.list(Duration::ZERO);
         loop {
             task.run_round(resumed.take()).await;
@@ -116,7 +116,7 @@ impl<C: ScrubbedCopies> Task<C> {
         self.times = self.copies.list().into_iter().map(with_times).collect();
     }
 
-    async fn run_round(&mut self, resumed: Option<Place>) {
+    async fn run_round(&mut self, resumed: Option<Progress>) {
         let round_began = Instant::now();
         self.saved_at = round_began;
         let (first, skipped) = resumed.unwrap_or((LocalId::CATALOGUE, 0));
@@ -140,7 +140,8 @@ impl<C: ScrubbedCopies> Task<C> {
         }
         self.report_oldest();
         if resumed.is_some() || self.saved_at > round_began {
-            self.with_place_file(|path| path.remove_file().ok()).await;
+            self.with_progress_file(|path| path.remove_file().ok())
+                .await;
         }
     }
 
@@ -187,7 +188,7 @@ impl<C: ScrubbedCopies> Task<C> {
     }
 
     /// Counts the pages read, saves the progress periodically, and sleeps to keep the rate limit.
-    async fn pace(&mut self, pages: u32, (database, done): Place) {
+    async fn pace(&mut self, pages: u32, (database, done): Progress) {
         let bytes = u64::from(pages) * PAGE_SIZE as u64;
         self.scrub.bytes.inc_by(bytes);
         if self.saved_at.elapsed() >= SAVE_EVERY {
@@ -195,7 +196,7 @@ impl<C: ScrubbedCopies> Task<C> {
             self.report_oldest();
             // A failure only makes the next start read some pages again.
             let save = move |path: &DiskPath| path.write(format!("{database} {done}\n")).ok();
-            self.with_place_file(save).await;
+            self.with_progress_file(save).await;
         }
         sleep(Duration::from_micros(
             bytes * 1_000_000 / self.scrub.rate.max(1),
@@ -209,16 +210,16 @@ impl<C: ScrubbedCopies> Task<C> {
             .report_oldest(oldest.unwrap_or_else(Instant::now));
     }
 
-    async fn with_place_file<T: Send + 'static>(
+    async fn with_progress_file<T: Send + 'static>(
         &self,
         job: impl FnOnce(&DiskPath) -> T + Send + 'static,
     ) -> Option<T> {
-        let path = self.scrub.directory.join(PLACE_FILE);
+        let path = self.scrub.directory.join(PROGRESS_FILE);
         on_thread(&*self.scrub.threads, move || job(&path)).await
     }
 }
 
-fn read_place(path: &DiskPath) -> Option<Place> {
+fn read_progress(path: &DiskPath) -> Option<Progress> {
     let text = path.read_to_string().ok()?;
     let (database, pages) = text.strip_suffix('\n')?.split_once(' ')?;
     Some((database.parse().ok()?, pages.parse().ok()?))

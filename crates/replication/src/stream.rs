@@ -41,8 +41,8 @@ use self::pages::ENTRY_BYTES;
 pub use self::children::CHILDREN_MAX;
 pub use self::error::StreamError;
 pub use self::handshake::{
-    ASKS, CELLS, CHILD, CHILDREN, CLOSE_LACKS, CLOSE_UNRECORDED, Holds, Introduction, Lineage,
-    PACKED, Parent, RESUMES, TOLD_VOTERS, says,
+    CELLS, CHILD, CHILDREN, CLOSE_LACKS, CLOSE_UNRECORDED, HeldState, Introduction, Lineage,
+    PACKED, PROBES, Parent, RESUMES, VOTER_LISTS, has_feature,
 };
 pub use self::pages::{Pages, PagesBuilder};
 
@@ -255,7 +255,7 @@ impl ReplicaMessage {
         let (kind, mut from) = open(bytes)?;
         let message = match kind {
             Self::HELLO => {
-                want(&from, 16)?;
+                require_bytes(&from, 16)?;
                 Self::Hello {
                     node: NodeId(from.get_u64_le()),
                     term: Term(from.get_u64_le()),
@@ -264,11 +264,11 @@ impl ReplicaMessage {
             }
             Self::FOLLOW => {
                 let database = get_database(&mut from)?;
-                want(&from, 1)?;
+                require_bytes(&from, 1)?;
                 let position = if from.get_u8() == 0 {
                     None
                 } else {
-                    want(&from, POSITION_BYTES)?;
+                    require_bytes(&from, POSITION_BYTES)?;
                     Some(get_position(&mut from))
                 };
                 Self::Follow { database, position }
@@ -278,7 +278,7 @@ impl ReplicaMessage {
             },
             Self::HASHES => {
                 let database = get_database(&mut from)?;
-                want(&from, 5)?;
+                require_bytes(&from, 5)?;
                 let first = PageNo(from.get_u32_le());
                 let last = from.get_u8() != 0;
                 let count = elements(&from, 8, HASHES_PER_MESSAGE_MAX)?;
@@ -305,13 +305,13 @@ impl ReplicaMessage {
                 Self::Applied { confirmations }
             }
             Self::ECHO => {
-                want(&from, 8)?;
+                require_bytes(&from, 8)?;
                 Self::Echo {
                     stamp: from.get_u64_le(),
                 }
             }
             Self::ASK => {
-                want(&from, 8)?;
+                require_bytes(&from, 8)?;
                 Self::Ask {
                     stamp: from.get_u64_le(),
                 }
@@ -430,7 +430,7 @@ impl SourceMessage {
         let (kind, mut from) = open(bytes)?;
         let message = match kind {
             Self::WELCOME => {
-                want(&from, 20)?;
+                require_bytes(&from, 20)?;
                 Self::Welcome {
                     node: NodeId(from.get_u64_le()),
                     term: Term(from.get_u64_le()),
@@ -439,7 +439,7 @@ impl SourceMessage {
                 }
             }
             Self::TRANSACTION => {
-                want(&from, 8)?;
+                require_bytes(&from, 8)?;
                 let term = Term(from.get_u64_le());
                 let transaction = Transaction::decode(from.split_off(0))?;
                 Self::Transaction { term, transaction }
@@ -449,7 +449,7 @@ impl SourceMessage {
             },
             Self::IMAGE_BEGIN => {
                 let database = get_database(&mut from)?;
-                want(&from, 8 + POSITION_BYTES + 4)?;
+                require_bytes(&from, 8 + POSITION_BYTES + 4)?;
                 Self::ImageBegin {
                     database,
                     term: Term(from.get_u64_le()),
@@ -474,14 +474,14 @@ impl SourceMessage {
                 database: get_database(&mut from)?,
             },
             Self::HEARTBEAT => {
-                want(&from, 16)?;
+                require_bytes(&from, 16)?;
                 Self::Heartbeat {
                     stamp: from.get_u64_le(),
                     term: Term(from.get_u64_le()),
                 }
             }
             Self::CURRENT => {
-                want(&from, 16)?;
+                require_bytes(&from, 16)?;
                 Self::Current {
                     stamp: from.get_u64_le(),
                     term: Term(from.get_u64_le()),
@@ -491,7 +491,7 @@ impl SourceMessage {
                 voters: get_voters(&mut from)?,
             },
             Self::PACKED => {
-                want(&from, 4)?;
+                require_bytes(&from, 4)?;
                 let message_bytes = from.get_u32_le();
                 at_most(message_bytes as usize, ENVELOPE_BYTES + PAYLOAD_BYTES_MAX)?;
                 Self::Packed {
@@ -550,7 +550,7 @@ fn seal(mut message: BytesMut, kind: u8) -> Bytes {
 }
 
 fn open(message: &Bytes) -> Result<(u8, Bytes), StreamError> {
-    want(message, ENVELOPE_BYTES)?;
+    require_bytes(message, ENVELOPE_BYTES)?;
     let mut envelope = message.slice(..ENVELOPE_BYTES);
     let payload = message.slice(ENVELOPE_BYTES..);
     check_magic(&mut envelope)?;
@@ -614,7 +614,7 @@ fn at_most(got: usize, max: usize) -> Result<(), StreamError> {
     Ok(())
 }
 
-fn want(from: &Bytes, bytes: usize) -> Result<(), StreamError> {
+fn require_bytes(from: &Bytes, bytes: usize) -> Result<(), StreamError> {
     if from.len() < bytes {
         return Err(StreamError::Length {
             got: from.len(),
@@ -638,7 +638,7 @@ fn elements(from: &Bytes, bytes_each: usize, max: usize) -> Result<usize, Stream
 }
 
 fn get_database(from: &mut Bytes) -> Result<LocalId, StreamError> {
-    want(from, 16)?;
+    require_bytes(from, 16)?;
     let mut database = [0; 16];
     from.copy_to_slice(&mut database);
     Ok(LocalId::from_bytes(database))
@@ -649,7 +649,7 @@ fn get_voters(from: &mut Bytes) -> Result<Vec<(NodeId, String)>, StreamError> {
     let mut voters = Vec::new();
     while !from.is_empty() {
         at_most(voters.len() + 1, VOTERS_PER_MESSAGE_MAX)?;
-        want(from, 10)?;
+        require_bytes(from, 10)?;
         voters.push((NodeId(from.get_u64_le()), get_url(from)?));
     }
     Ok(voters)
@@ -661,13 +661,13 @@ fn put_url(to: &mut BytesMut, url: &str) {
 }
 
 fn get_url(from: &mut Bytes) -> Result<String, StreamError> {
-    want(from, 2)?;
+    require_bytes(from, 2)?;
     let length = usize::from(from.get_u16_le());
     if length > VOTER_URL_BYTES_MAX {
         let reason = format!("it has {length} bytes, at most {VOTER_URL_BYTES_MAX}");
         return Err(StreamError::Url { reason });
     }
-    want(from, length)?;
+    require_bytes(from, length)?;
     String::from_utf8(from.split_to(length).into()).map_err(|error| StreamError::Url {
         reason: error.to_string(),
     })

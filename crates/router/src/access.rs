@@ -19,10 +19,10 @@ pub trait Access: Sync {
     fn check_not_refused(&self) -> Result<(), Failure>;
 
     /// Whether `name` now resolves to a different database than at the request's last lookup.
-    fn names_another(&self, name: &str) -> bool;
+    fn is_name_reassigned(&self, name: &str) -> bool;
 
     /// Clears the cached rights, which lack the grants by name if the database was in another cell.
-    fn forget_rights(&self);
+    fn clear_cached_rights(&self);
 
     /// Returns the failure for a database that this node could not resolve. A node that is not ready does not know all
     /// databases, and must not claim that one is missing: clients would believe it.

@@ -53,8 +53,8 @@ use tracing::field::display;
 use tracing::{Instrument, Span, warn};
 
 use self::in_doubt::ForwardError;
-pub(crate) use self::in_doubt::{InDoubt, ends_doubt};
-pub(crate) use self::to_cell::Sent;
+pub(crate) use self::in_doubt::{InDoubt, settles_outcome};
+pub(crate) use self::to_cell::SendOutcome;
 use self::unreachable::UnreachableNodes;
 use self::withdrawable_body::withdrawable;
 use crate::http::envelope::FAULTS;
@@ -268,7 +268,7 @@ impl Forwarder {
         headers.remove(CONTENT_ENCODING);
         crc::add_to_request(head, &mut headers, Some(body));
         let (body, handle) = withdrawable(body.clone());
-        let request = addressed(upstream, head, headers, Body::new(body))?;
+        let request = build_request(upstream, head, headers, Body::new(body))?;
         self.forwarded.inc();
         let sent = timeout(
             remaining.saturating_add(LATENESS_MAX),
@@ -297,7 +297,7 @@ impl Forwarder {
             self.unreachable.answered(upstream);
         }
         match sent {
-            Ok(Ok(answer)) => match returned(answer) {
+            Ok(Ok(answer)) => match decode_answer(answer) {
                 Ok(answer) if is_not_leader(&answer) => Ok(Forwarded::NotRun(Ok(answer))),
                 Ok(answer) => {
                     trace::answered(&span, answer.status().as_u16());
@@ -345,7 +345,7 @@ impl Forwarder {
     /// Resolves once `upstream` is unresponsive, and either it no longer leads or no election is expected to succeed.
     async fn lost(&self, route: DatabaseRoute<'_>, upstream: &str) {
         loop {
-            if let Some(cell) = route.far() {
+            if let Some(cell) = route.remote_cell() {
                 sleep(PROBE_INTERVAL).await;
                 Box::pin(self.directory.probe(cell, PROBE_INTERVAL)).await;
             } else {
@@ -377,11 +377,11 @@ impl Forwarder {
         &self,
         route: DatabaseRoute<'_>,
         span: &Span,
-        came: &HeaderMap,
+        incoming: &HeaderMap,
         request: Option<RequestId>,
         remaining: Duration,
     ) -> HeaderMap {
-        let mut out = end_to_end(came);
+        let mut out = end_to_end(incoming);
         out.remove(HOST);
         out.remove(CONTENT_LENGTH);
         // This node has checked the browser's origin. The other node would reject the request as cross-site.
@@ -407,7 +407,7 @@ impl Forwarder {
         let remaining_ms = remaining.as_micros().div_ceil(1000);
         out.insert(DEADLINE, plain(format!("{remaining_ms}ms")));
         // Links in the answer must lead to the host that the client used, not to the other node.
-        out.extend(forwarded_host(came));
+        out.extend(forwarded_host(incoming));
         trace::propagate(span, &mut out);
         out
     }
@@ -460,7 +460,7 @@ fn is_silence(error: &HttpError) -> bool {
         !error.io_kind().is_some_and(|kind| refused.contains(&kind))
     } else {
         // With any other error something came back, or the connection was closed.
-        matches!(error, HttpError::Late { .. })
+        matches!(error, HttpError::Timeout { .. })
     }
 }
 
@@ -486,7 +486,7 @@ pub fn is_outage(failure: &Failure) -> bool {
 }
 
 /// Builds the request for `upstream`.
-fn addressed(
+fn build_request(
     upstream: &str,
     head: &Parts,
     headers: HeaderMap,
@@ -503,7 +503,7 @@ fn addressed(
     Ok(request)
 }
 
-fn returned(answer: Answer) -> Result<Response, CrcError> {
+fn decode_answer(answer: Answer) -> Result<Response, CrcError> {
     let (mut head, body) = answer.into_parts();
     let body = Body::new(TimeoutBody::new(SILENCE_MAX, body));
     let body = decompression::from_node(&mut head.headers, body);

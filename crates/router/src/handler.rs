@@ -161,7 +161,7 @@ impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
         (self.effect == Effect::Reads).then_some(ExtraRetry::AnyForwardingFailure)
     }
 
-    fn ends_doubt(output: &Self::Output, _: &RequestOptions) -> bool {
+    fn settles_outcome(output: &Self::Output, _: &RequestOptions) -> bool {
         output.is_ok()
     }
 

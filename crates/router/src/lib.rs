@@ -76,12 +76,12 @@ pub trait Routable: Send {
     }
 
     /// Whether the result of a local retry can replace the lost response to a try with an unknown outcome.
-    fn ends_doubt(_: &Self::Output, _: &RequestOptions) -> bool {
+    fn settles_outcome(_: &Self::Output, _: &RequestOptions) -> bool {
         true
     }
 
     /// Whether a replica's local copy could answer this request. Only those requests make a replica fetch a copy.
-    fn suits_a_copy(&self, _: &RequestOptions) -> bool {
+    fn replica_can_answer(&self, _: &RequestOptions) -> bool {
         false
     }
 
@@ -125,7 +125,7 @@ impl<'r> DatabaseRoute<'r> {
         let begun = Instant::now();
         let cells = match self.directory().is_needed() {
             true => Cells::Several {
-                held: self.held_in(),
+                held: self.cell_if_held(),
             },
             false => Cells::One,
         };
@@ -137,7 +137,7 @@ impl<'r> DatabaseRoute<'r> {
         let tries_here = match cells {
             Cells::One => !(R::NEEDS_LEADER && self.upstream().is_some()),
             Cells::Several { held } => {
-                self.caller.forget_rights();
+                self.caller.clear_cached_rights();
                 held.is_some() && !R::NEEDS_LEADER && !options.forwarded
             }
         };
@@ -165,13 +165,13 @@ impl<'r> DatabaseRoute<'r> {
     }
 
     /// Returns the route's cell, unless it is this node's own.
-    pub fn far(self) -> Option<CellId> {
+    pub fn remote_cell(self) -> Option<CellId> {
         self.cell.filter(|cell| *cell != self.directory().own())
     }
 
     /// Returns the base URL of the cell's leader, or `None` if this node leads or knows of no leader.
     pub fn upstream(self) -> Option<String> {
-        match self.far() {
+        match self.remote_cell() {
             Some(cell) => self.directory().leader(cell),
             None => self.node().upstream(),
         }
@@ -179,7 +179,7 @@ impl<'r> DatabaseRoute<'r> {
 
     /// Returns how much longer to wait for the route's cell to elect a leader.
     fn election_wait(self) -> Duration {
-        match self.far() {
+        match self.remote_cell() {
             Some(cell) => self.directory().election_wait(cell),
             None => self.node().election_wait(),
         }

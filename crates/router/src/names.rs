@@ -14,7 +14,7 @@ use super::DatabaseRoute;
 impl DatabaseRoute<'_> {
     /// Returns the cell of the database, if this node holds it. It also fills the cache, so that the first request after a
     /// move needs no look-up.
-    pub(crate) fn held_in(self) -> Option<CellId> {
+    pub(crate) fn cell_if_held(self) -> Option<CellId> {
         let (database, directory) = (self.database?, self.directory());
         let uuid = self.node().resolve(database)?;
         let cell = self.node().cell_of(uuid).unwrap_or_else(|| directory.own());

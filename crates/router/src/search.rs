@@ -31,7 +31,7 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, Node, RequestId, Why, headers};
 use tokio::time::{Instant, sleep};
 
-use super::forwarder::{Forwarded, InDoubt, Sent, ends_doubt, is_outage, unavailable};
+use super::forwarder::{Forwarded, InDoubt, SendOutcome, is_outage, settles_outcome, unavailable};
 use super::leader_search::LeaderSearch;
 use super::{Attempt, DatabaseRoute, Routable};
 use crate::http::options::RequestOptions;
@@ -47,7 +47,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TRIES_HERE_MAX: usize = 3;
 
 /// The outcome of trying a request in one cell. Except with `Done`, the request had no effect.
-enum Tried<T> {
+enum TryOutcome<T> {
     Done(T),
     /// Retry in the given cell, which is the cell just tried if another of its voters leads.
     Next(CellId),
@@ -120,7 +120,7 @@ impl<'r, R: Routable> Search<'r, R> {
             return self.repeat(None).await;
         };
         if self.options.forwarded {
-            return self.answer_node().await;
+            return self.run_forwarded().await;
         }
         let mut outcome = self.repeat(held).await;
         let may_be_a_retry = self.options.request.is_some() || self.doubt.is_some();
@@ -138,20 +138,22 @@ impl<'r, R: Routable> Search<'r, R> {
     }
 
     /// Runs a request that another node forwarded, or redirects it (step 3 in the module's documentation).
-    async fn answer_node(&mut self) -> Result<R::Output, Failure> {
+    async fn run_forwarded(&mut self) -> Result<R::Output, Failure> {
         let node = self.route.node();
-        let tried = match self.route.far() {
-            Some(cell) => Some(Tried::Next(cell)),
+        let tried = match self.route.remote_cell() {
+            Some(cell) => Some(TryOutcome::Next(cell)),
             None if node.upstream().is_some() => None,
             None => self.try_here().await?,
         };
         let (header, value) = match tried {
-            Some(Tried::Done(output)) => return Ok(output),
-            Some(Tried::NoLeader(outcome)) => return outcome.map(|it| self.request.forwarded(it)),
-            Some(Tried::Failed(failure)) => return Err(failure),
-            Some(Tried::Next(cell)) => (headers::CELL, Some(cell.to_string())),
-            Some(Tried::Absent) => (headers::CELL, Some("unknown".to_owned())),
-            Some(Tried::Again) | None => (headers::LEADER, advertised_leader(node).await),
+            Some(TryOutcome::Done(output)) => return Ok(output),
+            Some(TryOutcome::NoLeader(outcome)) => {
+                return outcome.map(|it| self.request.forwarded(it));
+            }
+            Some(TryOutcome::Failed(failure)) => return Err(failure),
+            Some(TryOutcome::Next(cell)) => (headers::CELL, Some(cell.to_string())),
+            Some(TryOutcome::Absent) => (headers::CELL, Some("unknown".to_owned())),
+            Some(TryOutcome::Again) | None => (headers::LEADER, advertised_leader(node).await),
         };
         let failure = unavailable("this node does not lead the cell that the request needs");
         let Some(value) = value.and_then(|value| HeaderValue::try_from(value).ok()) else {
@@ -191,9 +193,12 @@ impl<'r, R: Routable> Search<'r, R> {
             let route = self.route.in_cell(cell);
             let tried = self.try_in(route, std::mem::take(&mut tries_copy)).await?;
             let is_stuck = match tried {
-                Tried::NoLeader(_) => true,
-                Tried::Next(_) => hops >= HOPS_UNPAUSED,
-                Tried::Done(_) | Tried::Absent | Tried::Failed(_) | Tried::Again => false,
+                TryOutcome::NoLeader(_) => true,
+                TryOutcome::Next(_) => hops >= HOPS_UNPAUSED,
+                TryOutcome::Done(_)
+                | TryOutcome::Absent
+                | TryOutcome::Failed(_)
+                | TryOutcome::Again => false,
             };
             if is_stuck && may_recheck && Instant::now() >= recheck_at {
                 let soon = Deadline::after(RECHECK_MAX.min(deadline.remaining() / 2));
@@ -212,14 +217,14 @@ impl<'r, R: Routable> Search<'r, R> {
                 }
             }
             match tried {
-                Tried::Done(output) => return Ok(output),
-                Tried::Again => {}
-                Tried::Failed(failure) => {
+                TryOutcome::Done(output) => return Ok(output),
+                TryOutcome::Again => {}
+                TryOutcome::Failed(failure) => {
                     if !election.wait(route).await {
                         return Err(failure);
                     }
                 }
-                Tried::Next(next) => {
+                TryOutcome::Next(next) => {
                     hops += 1;
                     if hops > HOPS_UNPAUSED {
                         if deadline.remaining() < 2 * HOP_PAUSE {
@@ -233,17 +238,17 @@ impl<'r, R: Routable> Search<'r, R> {
                         (cell, election) = (next, LeaderSearch::new(deadline));
                     }
                 }
-                Tried::Absent if route.database.is_none() => {
+                TryOutcome::Absent if route.database.is_none() => {
                     return Err(unavailable(format!(
                         "cell {cell} was removed from the cluster"
                     )));
                 }
-                Tried::Absent if named_by_home.is_some() => return Err(self.missing()),
-                Tried::Absent => {
+                TryOutcome::Absent if named_by_home.is_some() => return Err(self.missing()),
+                TryOutcome::Absent => {
                     cell = Box::pin(self.look_up(deadline)).await?;
                     named_by_home = Some(cell);
                 }
-                Tried::NoLeader(outcome) => {
+                TryOutcome::NoLeader(outcome) => {
                     let has_wait = |it: &Response| it.headers().contains_key(RETRY_AFTER);
                     if outcome.as_ref().map_or_else(is_outage, has_wait)
                         || !election.wait(route).await
@@ -262,17 +267,17 @@ impl<'r, R: Routable> Search<'r, R> {
         let mut election = LeaderSearch::new(self.options.deadline);
         loop {
             match self.try_in(route, false).await? {
-                Tried::Done(output) => return Ok(output),
-                Tried::Next(CellId::HOME)
-                | Tried::NoLeader(_)
-                | Tried::Failed(_)
-                | Tried::Again => {
+                TryOutcome::Done(output) => return Ok(output),
+                TryOutcome::Next(CellId::HOME)
+                | TryOutcome::NoLeader(_)
+                | TryOutcome::Failed(_)
+                | TryOutcome::Again => {
                     if !election.wait(route).await {
                         let text = "the home cell has no leader; nothing happened, try again";
                         return Err(unavailable(text));
                     }
                 }
-                Tried::Next(_) | Tried::Absent => return Err(self.missing()),
+                TryOutcome::Next(_) | TryOutcome::Absent => return Err(self.missing()),
             }
         }
     }
@@ -282,7 +287,7 @@ impl<'r, R: Routable> Search<'r, R> {
         let (node, directory) = (self.route.node(), self.route.directory());
         self.route.authorize(self.options.deadline).await?;
         self.note_why(Why::UnknownDatabase);
-        if node.is_replica() && self.request.suits_a_copy(&self.options) {
+        if node.is_replica() && self.request.replica_can_answer(&self.options) {
             node.missed(database);
         }
         Ok(match directory.has_cells() {
@@ -319,11 +324,11 @@ impl<'r, R: Routable> Search<'r, R> {
         &mut self,
         route: DatabaseRoute<'_>,
         tries_copy: bool,
-    ) -> Result<Tried<R::Output>, Failure> {
+    ) -> Result<TryOutcome<R::Output>, Failure> {
         if self.cells == Cells::One {
             return self.try_one_cell(route).await;
         }
-        if (tries_copy || (route.far().is_none() && route.upstream().is_none()))
+        if (tries_copy || (route.remote_cell().is_none() && route.upstream().is_none()))
             && let Some(tried) = self.try_here().await?
         {
             return Ok(tried);
@@ -341,7 +346,7 @@ impl<'r, R: Routable> Search<'r, R> {
             options.request = self.id;
         }
         if self.cells != Cells::One {
-            self.route.caller.forget_rights();
+            self.route.caller.clear_cached_rights();
         }
         self.request.run_here(&options).await
     }
@@ -357,17 +362,17 @@ impl<'r, R: Routable> Search<'r, R> {
     }
 
     /// Ends the search with the answer of another node.
-    fn answered(&self, mut response: Response, waited: Duration) -> Tried<R::Output> {
+    fn answered(&self, mut response: Response, waited: Duration) -> TryOutcome<R::Output> {
         if let Some(why) = self.why {
             envelope::note_forwarded(&mut response, why, waited);
         }
-        Tried::Done(self.request.forwarded(response))
+        TryOutcome::Done(self.request.forwarded(response))
     }
 
     /// Returns `None` if the request must go to a leader.
-    async fn try_here(&mut self) -> Result<Option<Tried<R::Output>>, Failure> {
+    async fn try_here(&mut self) -> Result<Option<TryOutcome<R::Output>>, Failure> {
         let node = self.route.node();
-        let no_leader = |failure| Ok(Some(Tried::NoLeader(Err(failure))));
+        let no_leader = |failure| Ok(Some(TryOutcome::NoLeader(Err(failure))));
         if R::NEEDS_LEADER
             && let Err(failure) = node.ready()
         {
@@ -377,14 +382,14 @@ impl<'r, R: Routable> Search<'r, R> {
             match self.attempt().await {
                 Ok(Attempt::Done(output)) => {
                     self.doubt
-                        .take_if(|_| R::ends_doubt(&output, &self.options));
-                    return Ok(Some(Tried::Done(output)));
+                        .take_if(|_| R::settles_outcome(&output, &self.options));
+                    return Ok(Some(TryOutcome::Done(output)));
                 }
                 Ok(Attempt::Forward(why)) => {
                     self.note_why(why);
                     return Ok(None);
                 }
-                Ok(Attempt::InCell(cell)) => return Ok(Some(Tried::Next(cell))),
+                Ok(Attempt::InCell(cell)) => return Ok(Some(TryOutcome::Next(cell))),
                 Ok(Attempt::UnknownDatabase) => {}
                 Err(failure) if failure.kind == FailureKind::Unavailable => {
                     return no_leader(failure);
@@ -400,7 +405,7 @@ impl<'r, R: Routable> Search<'r, R> {
                 self.note_why(Why::UnknownDatabase);
                 return Ok(None);
             }
-            match Box::pin(self.point_on()).await {
+            match Box::pin(self.redirect()).await {
                 Ok(None) => {}
                 Err(failure) if failure.kind == FailureKind::Unavailable => {
                     return no_leader(failure);
@@ -414,12 +419,12 @@ impl<'r, R: Routable> Search<'r, R> {
     }
 
     /// Returns a redirect or `Absent` for a database that this leader lacked, or `None` if the database has since arrived.
-    async fn point_on(&mut self) -> Result<Option<Tried<R::Output>>, Failure> {
+    async fn redirect(&mut self) -> Result<Option<TryOutcome<R::Output>>, Failure> {
         let (route, node) = (self.route, self.route.node());
         let database = route.database.unwrap_or_default();
         node.ready()?;
         let cell = node.locate(database, self.options.remaining()?).await;
-        if route.held_in().is_some()
+        if route.cell_if_held().is_some()
             || matches!(cell, Ok(Some(it)) if it == route.directory().own())
         {
             return Ok(None);
@@ -427,10 +432,13 @@ impl<'r, R: Routable> Search<'r, R> {
         // Authorize before checking `cell`: even a lookup error would reveal the database.
         route.authorize(self.options.deadline).await?;
         self.note_why(Why::UnknownDatabase);
-        Ok(Some(cell?.map_or(Tried::Absent, Tried::Next)))
+        Ok(Some(cell?.map_or(TryOutcome::Absent, TryOutcome::Next)))
     }
 
-    async fn forward(&mut self, route: DatabaseRoute<'_>) -> Result<Tried<R::Output>, Failure> {
+    async fn forward(
+        &mut self,
+        route: DatabaseRoute<'_>,
+    ) -> Result<TryOutcome<R::Output>, Failure> {
         let (forwarder, options) = (route.forwarder, self.options);
         let cell = route.cell.unwrap_or(CellId::HOME);
         let waited = self.prepare_to_forward();
@@ -438,8 +446,8 @@ impl<'r, R: Routable> Search<'r, R> {
         let retry = self.doubt.as_ref().map(|doubt| doubt.silent.as_deref());
         let sent = forwarder.send_to_cell(route, &outgoing, &options, retry);
         Ok(match sent.await? {
-            Sent::Answered(response) => {
-                self.doubt.take_if(|_| ends_doubt(&response, &options));
+            SendOutcome::Answered(response) => {
+                self.doubt.take_if(|_| settles_outcome(&response, &options));
                 if let Some(database) = route.database {
                     // In a cluster of one cell, the leader returns "no such database" instead of a redirect.
                     let failure = header::text(response.headers(), headers::FAILURE);
@@ -450,13 +458,13 @@ impl<'r, R: Routable> Search<'r, R> {
                 }
                 self.answered(response, waited)
             }
-            Sent::Pointer(next) => next.map_or(Tried::Absent, Tried::Next),
-            Sent::NotRun(outcome) => Tried::NoLeader(outcome),
-            Sent::InDoubt(doubt) if self.doubt.is_none() && outgoing.id.is_some() => {
+            SendOutcome::Redirect(next) => next.map_or(TryOutcome::Absent, TryOutcome::Next),
+            SendOutcome::NotRun(outcome) => TryOutcome::NoLeader(outcome),
+            SendOutcome::InDoubt(doubt) if self.doubt.is_none() && outgoing.id.is_some() => {
                 self.doubt = Some(doubt);
-                Tried::Next(cell)
+                TryOutcome::Next(cell)
             }
-            Sent::InDoubt(doubt) => Tried::Done(self.request.forwarded(doubt.outcome?)),
+            SendOutcome::InDoubt(doubt) => TryOutcome::Done(self.request.forwarded(doubt.outcome?)),
         })
     }
 }

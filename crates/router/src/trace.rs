@@ -31,9 +31,9 @@ pub fn request(route: &str, head: &Parts, admitted: bool) -> Span {
         failure = Empty,
     );
     if admitted && !span.is_disabled() {
-        let came = HeaderExtractor(&head.headers);
+        let incoming = HeaderExtractor(&head.headers);
         let parent = global::get_text_map_propagator(|known| {
-            known.extract_with_context(&Context::new(), &came)
+            known.extract_with_context(&Context::new(), &incoming)
         });
         // Fails harmlessly if spans are enabled only for logging, without a trace collector.
         let _ = span.set_parent(parent);

@@ -49,7 +49,7 @@ pub fn compare(
         new: Pager::new(then),
     };
     let (present, past) = (objects(&states.old)?, objects(&states.new)?);
-    let is_wanted = |table: &Object| !table.is_of_sqlite();
+    let is_wanted = |table: &Object| !table.is_sqlite_internal();
     let present_schema = Schema::new(&present, is_wanted, &Schema::default(), layouts)?;
     let past_schema = Schema::new(&past, is_wanted, &present_schema, layouts)?;
 
@@ -138,7 +138,7 @@ fn other_objects(present: &[Object], past: &[Object]) -> Vec<Difference> {
     for (side, objects) in [present, past].into_iter().enumerate() {
         for it in objects
             .iter()
-            .filter(|it| it.kind != "table" && !it.is_of_sqlite())
+            .filter(|it| it.kind != "table" && !it.is_sqlite_internal())
         {
             texts.entry((&it.kind, &it.name)).or_default()[side] = Some(&it.sql);
         }

@@ -10,7 +10,7 @@ use crate::error::{Result, corrupt};
 use crate::node::{Cell, Node};
 use crate::pages::Pager;
 use crate::record::{append_to_key, decode};
-use crate::sabotage::{Fault, is_planted};
+use crate::sabotage::{Fault, is_injected};
 use crate::walk::{Run, Runs};
 
 /// Some rows of a table in one state.
@@ -44,10 +44,10 @@ impl<'a> Rows<'a> {
         }
     }
 
-    pub(crate) fn for_each(self, mut take: impl FnMut(Row<'_>) -> Result<()>) -> Result<()> {
+    pub(crate) fn for_each(self, mut visit: impl FnMut(Row<'_>) -> Result<()>) -> Result<()> {
         let mut cursor = self.cursor();
         while let Some(entry) = cursor.next()? {
-            self.with_row(&entry, &mut take)?;
+            self.with_row(&entry, &mut visit)?;
         }
         Ok(())
     }
@@ -55,13 +55,13 @@ impl<'a> Rows<'a> {
     pub(crate) fn with_row(
         self,
         entry: &Entry,
-        take: impl FnOnce(Row<'_>) -> Result<()>,
+        visit: impl FnOnce(Row<'_>) -> Result<()>,
     ) -> Result<()> {
         let cell = entry.cell()?;
         let record = cell.record(self.pager)?;
         let values = decode(&self.table.layout, cell.rowid, &record.bytes, usize::MAX);
         let values = values.ok_or_else(|| corrupt(entry.node.page, "a record cannot be read"))?;
-        take(self.row(&values, cell.rowid))
+        visit(self.row(&values, cell.rowid))
     }
 
     /// Encodes a row's key into the buffer `key`. Overflow pages are read only if the key extends into them.
@@ -88,7 +88,7 @@ impl<'a> Rows<'a> {
     fn row(self, values: &'a [ValueRef<'a>], rowid: i64) -> Row<'a> {
         let (table, key) = (self.table, &self.table.layout.key);
         let has_null = key.iter().any(|at| matches!(values[*at], ValueRef::Null));
-        let lacks_key = key.is_empty() || has_null && !is_planted(Fault::TakesNullAsKey);
+        let lacks_key = key.is_empty() || has_null && !is_injected(Fault::TakesNullAsKey);
         let rowid = lacks_key.then_some(rowid);
         Row {
             table,

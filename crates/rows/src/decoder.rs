@@ -11,7 +11,7 @@ use crate::node::FILE_HEADER_BYTES;
 use crate::pages::{Pager, Pages};
 use crate::pairing::report_rows;
 use crate::renames;
-use crate::sabotage::{Fault, is_planted};
+use crate::sabotage::{Fault, is_injected};
 use crate::schema::{Layouts, Object, SCHEMA_ROOT, Schema, vector_tables};
 use crate::table_pair::{States, TablePair};
 use crate::walk::{PageMap, Runs, Walk};
@@ -230,13 +230,13 @@ fn read_schema(
     let of_vectors = vector_tables(&objects);
     let is_wanted = |table: &Object| {
         let is_internal =
-            table.is_of_sqlite() || of_vectors.contains(&table.name.to_ascii_lowercase());
+            table.is_sqlite_internal() || of_vectors.contains(&table.name.to_ascii_lowercase());
         let has_name = |names: &Vec<String>| {
             names
                 .iter()
                 .any(|name| name.eq_ignore_ascii_case(&table.name))
         };
-        (!is_internal || is_planted(Fault::ShowsInternalTables))
+        (!is_internal || is_injected(Fault::ShowsInternalTables))
             && options.tables.as_ref().is_none_or(has_name)
     };
     Schema::new(&objects, is_wanted, known, layouts)
@@ -263,7 +263,7 @@ fn report_tables(pairs: &[TablePair<'_>], states: &States<'_>, report: Report<'_
     for pair in pairs {
         if let Some(old) = pair.old
             && old.table.name != pair.table.name
-            && !is_planted(Fault::HidesRenames)
+            && !is_injected(Fault::HidesRenames)
         {
             report(Change::Rename {
                 from: &old.table,

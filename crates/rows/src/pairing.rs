@@ -13,7 +13,7 @@ use crate::cursor::{Cursor, Entry, Rows};
 use crate::error::Result;
 use crate::node::Node;
 use crate::record::is_identical;
-use crate::sabotage::{Fault, is_planted};
+use crate::sabotage::{Fault, is_injected};
 use crate::walk::{Runs, Walk};
 
 /// The hash table's overhead per key.
@@ -153,16 +153,16 @@ impl<'a> Merge<'a> {
         })
     }
 
-    /// Calls `take` with each left row and the page and cell of the matching right row. Unchanged rows may be skipped.
+    /// Calls `visit` with each left row and the page and cell of the matching right row. Unchanged rows may be skipped.
     fn pair(
         mut self,
         key_bytes_max: usize,
-        mut take: impl FnMut(&Entry, Option<(u32, u16)>) -> Result<()>,
+        mut visit: impl FnMut(&Entry, Option<(u32, u16)>) -> Result<()>,
     ) -> Result<()> {
         let mut partners = Partners::new();
         while let Some((entry, partner)) = self.next()? {
             let mut partner = partner.map(|it| (it.node.page, it.index));
-            if partner.is_none() && self.uses_keys && !is_planted(Fault::PairsOnlyNeighbours) {
+            if partner.is_none() && self.uses_keys && !is_injected(Fault::PairsOnlyNeighbours) {
                 partner = match partners.get(&*self.key) {
                     Some(partner) => *partner,
                     None => {
@@ -171,7 +171,7 @@ impl<'a> Merge<'a> {
                     }
                 };
             }
-            take(&entry, partner)?;
+            visit(&entry, partner)?;
         }
         Ok(())
     }
@@ -209,7 +209,7 @@ impl<'a> Merge<'a> {
             while let Some(candidate) = &self.candidate {
                 let other = candidate.cell()?;
                 if self.walk.is_some_and(|walk| walk.is_same(&cell, &other)) {
-                    self.pass_candidate()?;
+                    self.advance_right()?;
                     continue 'left;
                 }
                 let mut order = other.rowid.cmp(&cell.rowid);
@@ -223,8 +223,8 @@ impl<'a> Merge<'a> {
                     order = self.candidate_key.cmp(&self.key);
                 }
                 match order {
-                    Ordering::Less => drop(self.pass_candidate()?),
-                    Ordering::Equal => return Ok(Some((entry, self.pass_candidate()?))),
+                    Ordering::Less => drop(self.advance_right()?),
+                    Ordering::Equal => return Ok(Some((entry, self.advance_right()?))),
                     Ordering::Greater => break,
                 }
             }
@@ -236,7 +236,7 @@ impl<'a> Merge<'a> {
         Ok(None)
     }
 
-    fn pass_candidate(&mut self) -> Result<Option<Entry>> {
+    fn advance_right(&mut self) -> Result<Option<Entry>> {
         self.candidate_key.clear();
         Ok(std::mem::replace(&mut self.candidate, self.rights.next()?))
     }

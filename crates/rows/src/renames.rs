@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::node::Node;
 use crate::pages::u32_at;
 use crate::pairing::report_rows;
-use crate::schema::{SCHEMA_ROOT, Schema, Stored};
+use crate::schema::{SCHEMA_ROOT, Schema, StoredTable};
 use crate::table_pair::{States, TablePair};
 use crate::walk::Walk;
 
@@ -90,7 +90,7 @@ fn has_all_old_rows(
     }
 }
 
-fn is_empty(old: &Stored, states: &States<'_>) -> Result<bool> {
+fn is_empty(old: &StoredTable, states: &States<'_>) -> Result<bool> {
     for root in &old.roots {
         let node = Node::read(&states.old, *root)?;
         if !node.is_leaf || node.cell_count > 0 {
@@ -101,7 +101,7 @@ fn is_empty(old: &Stored, states: &States<'_>) -> Result<bool> {
 }
 
 /// Whether the table's SQL has its name in double quotes, as `RENAME TO` always writes it.
-fn has_quoted_name(stored: &Stored) -> bool {
+fn has_quoted_name(stored: &StoredTable) -> bool {
     let mut words = tokens(&stored.table.sql).skip_while(|word| !word.is("TABLE"));
     words.nth(1).is_some_and(|name| name.text.starts_with('"'))
 }

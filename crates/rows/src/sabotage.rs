@@ -15,15 +15,15 @@ pub(crate) enum Fault {
 
 #[cfg(test)]
 thread_local! {
-    pub(crate) static PLANTED: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
+    pub(crate) static INJECTED: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
 }
 
 #[cfg(test)]
-pub(crate) fn is_planted(fault: Fault) -> bool {
-    PLANTED.get() == Some(fault)
+pub(crate) fn is_injected(fault: Fault) -> bool {
+    INJECTED.get() == Some(fault)
 }
 
 #[cfg(not(test))]
-pub(crate) fn is_planted(_: Fault) -> bool {
+pub(crate) fn is_injected(_: Fault) -> bool {
     false
 }

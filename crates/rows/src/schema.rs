@@ -85,7 +85,7 @@ impl Object {
         Ok(objects)
     }
 
-    pub(crate) fn is_of_sqlite(&self) -> bool {
+    pub(crate) fn is_sqlite_internal(&self) -> bool {
         self.name.starts_with("sqlite_")
     }
 }
@@ -128,7 +128,7 @@ pub(crate) fn vector_tables(objects: &[Object]) -> HashSet<String> {
 
 /// A table and where it is stored.
 #[derive(Clone)]
-pub(crate) struct Stored {
+pub(crate) struct StoredTable {
     pub(crate) table: Arc<Table>,
     /// The root page of the B-tree with the table's rows. If there is no such tree, the roots of all its shadow tables.
     pub(crate) roots: Vec<u32>,
@@ -139,7 +139,7 @@ pub(crate) struct Stored {
 #[derive(Clone, Default)]
 pub(crate) struct Schema {
     /// Sorted by name.
-    pub(crate) tables: Vec<Stored>,
+    pub(crate) tables: Vec<StoredTable>,
     /// Indexes into `tables`.
     pub(crate) by_root: HashMap<u32, usize>,
     /// All schema objects except SQLite's internal ones, including tables that are not selected.
@@ -186,7 +186,7 @@ impl Schema {
                 }
             }
             if is_wanted(object) {
-                tables.push(Stored {
+                tables.push(StoredTable {
                     table,
                     roots,
                     rowid: object.rowid,
@@ -194,7 +194,7 @@ impl Schema {
             }
         }
         for object in ordinary.into_values().filter(|object| is_wanted(object)) {
-            tables.push(Stored {
+            tables.push(StoredTable {
                 table: table_of(object)?,
                 roots: vec![object.root],
                 rowid: object.rowid,
@@ -205,7 +205,7 @@ impl Schema {
         let by_root = numbered
             .flat_map(|(at, it)| it.roots.iter().map(move |root| (*root, at)))
             .collect();
-        let names = objects.iter().filter(|it| !it.is_of_sqlite());
+        let names = objects.iter().filter(|it| !it.is_sqlite_internal());
         let names = names.map(|it| Name {
             rowid: it.rowid,
             name: it.name.clone(),
@@ -231,7 +231,7 @@ impl Schema {
         added.count() + old.names.iter().filter(is_dropped).count()
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&Stored> {
+    pub(crate) fn get(&self, name: &str) -> Option<&StoredTable> {
         let at = self.tables.binary_search_by_key(&name, |it| &it.table.name);
         at.ok().map(|at| &self.tables[at])
     }

@@ -9,8 +9,8 @@ use crate::cursor::Rows;
 use crate::error::Result;
 use crate::pages::Pager;
 use crate::pairing::records_differ;
-use crate::sabotage::{Fault, is_planted};
-use crate::schema::{Schema, Stored, extends};
+use crate::sabotage::{Fault, is_injected};
+use crate::schema::{Schema, StoredTable, extends};
 use crate::walk::{Runs, Walk};
 
 static NO_RUNS: Runs = Runs::new();
@@ -22,8 +22,8 @@ pub(crate) struct States<'a> {
 }
 
 pub(crate) struct TablePair<'a> {
-    pub(crate) old: Option<&'a Stored>,
-    pub(crate) new: Option<&'a Stored>,
+    pub(crate) old: Option<&'a StoredTable>,
+    pub(crate) new: Option<&'a StoredTable>,
     /// The new table, or the old one if it is gone.
     pub(crate) table: &'a Table,
     /// Whether an identical cell means the same row in both states. If not, the walk returns all old and all new rows.
@@ -34,7 +34,11 @@ pub(crate) struct TablePair<'a> {
 }
 
 impl<'a> TablePair<'a> {
-    pub(crate) fn new(old: Option<&'a Stored>, new: &'a Stored, keeps_rows: bool) -> Self {
+    pub(crate) fn new(
+        old: Option<&'a StoredTable>,
+        new: &'a StoredTable,
+        keeps_rows: bool,
+    ) -> Self {
         Self {
             old,
             new: Some(new),
@@ -45,7 +49,7 @@ impl<'a> TablePair<'a> {
         }
     }
 
-    pub(crate) fn dropped(old: &'a Stored) -> Self {
+    pub(crate) fn dropped(old: &'a StoredTable) -> Self {
         Self {
             new: None,
             ..Self::new(Some(old), old, false)
@@ -107,7 +111,7 @@ impl<'a> TablePair<'a> {
         states: &States<'_>,
     ) -> Result<()> {
         let roots =
-            |stored: Option<&'a Stored>| stored.into_iter().flat_map(|it| &it.roots).copied();
+            |stored: Option<&'a StoredTable>| stored.into_iter().flat_map(|it| &it.roots).copied();
         for pair in &mut *pairs {
             pair.old_runs.clear();
             pair.new_runs.clear();
@@ -167,5 +171,5 @@ fn keeps_rows(old: &Table, new: &Table) -> bool {
         && extends(&new.layout, &old.layout)
         && old.has_rows() == new.has_rows()
         && old.rowid_name() == new.rowid_name();
-    fits || is_planted(Fault::NeverResets)
+    fits || is_injected(Fault::NeverResets)
 }

@@ -20,7 +20,7 @@ use tidemark_protocol::PAGE_SIZE;
 use crate::error::{Result, corrupt};
 use crate::node::{Cell, Node};
 use crate::pages::{Pager, u32_at};
-use crate::sabotage::{Fault, is_planted};
+use crate::sabotage::{Fault, is_injected};
 
 /// SQLite refuses a deeper tree.
 const DEPTH_MAX: usize = 20;
@@ -152,7 +152,8 @@ impl<'m> Walk<'m> {
             while let Some(&parent @ 1..) = self.map.parents.get(page as usize) {
                 let was_marked = self.has(page, MARKED);
                 self.set(page, flags);
-                if was_marked || self.has(page, OVERFLOW) && is_planted(Fault::IgnoresOverflowPages)
+                if was_marked
+                    || self.has(page, OVERFLOW) && is_injected(Fault::IgnoresOverflowPages)
                 {
                     break;
                 }
@@ -198,7 +199,7 @@ impl<'m> Walk<'m> {
 
     pub(crate) fn commit(self) {
         for page in &self.flagged {
-            if self.has(*page, IN_OLD) && !is_planted(Fault::RemembersFreedPages) {
+            if self.has(*page, IN_OLD) && !is_injected(Fault::RemembersFreedPages) {
                 self.map.parents[*page as usize] = 0;
                 self.map.flags[*page as usize] &= !OVERFLOW;
             }
@@ -223,7 +224,7 @@ impl<'m> Walk<'m> {
                 return self.visit_marked_children(tree, page, depth);
             }
             if tree.skips_leaves && tree.leaf_depth == Some(depth)
-                || tree.state == IN_OLD && is_planted(Fault::SkipsUnwrittenPages)
+                || tree.state == IN_OLD && is_injected(Fault::SkipsUnwrittenPages)
             {
                 return Ok(());
             }
@@ -241,7 +242,7 @@ impl<'m> Walk<'m> {
         }
         for (index, child) in (0..).zip(node.children()) {
             self.visit(tree, child, page, depth + 1)?;
-            if node.has_rows() && index < node.cell_count && !is_planted(Fault::ReadsOnlyLeaves) {
+            if node.has_rows() && index < node.cell_count && !is_injected(Fault::ReadsOnlyLeaves) {
                 let cells = index..index + 1;
                 tree.runs.push_back(Run { page, cells });
             }

@@ -226,7 +226,7 @@ impl DataDirectory {
     }
 
     /// Lets writes wait for free space on a full disk, until `stop` is cancelled.
-    pub(crate) fn wait_for_room_until(&self, stop: CancellationToken) {
+    pub(crate) fn wait_for_space_until(&self, stop: CancellationToken) {
         self.stop.get_or_init(|| stop);
     }
 

@@ -1,4 +1,4 @@
-//! Gives the fuzz targets access to this crate's private decoders (feature `fuzzing`).
+//! Gives the fuzz targets access to this crate's private decoders.
 //!
 //! Each function but [`serve`] takes the content of a file, and accepts or refuses it. A panic is a bug.
 

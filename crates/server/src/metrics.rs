@@ -7,7 +7,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
-use tidemark_engine::cache_figures;
+use tidemark_engine::cache_stats;
 use tidemark_host::budget::Budget;
 use tidemark_host::{DiskPath, Scrape, SteadyClock, os};
 use tidemark_protocol::env::Clock as _;
@@ -20,7 +20,7 @@ pub(crate) struct ProcessCollector;
 
 impl Collector for ProcessCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
-        let (mut out, caches) = (Scrape::new(encoder, "tidemark"), cache_figures());
+        let (mut out, caches) = (Scrape::new(encoder, "tidemark"), cache_stats());
         let help = "Texts of SQL that a connection had prepared already";
         out.counter("engine_statement_cache_hits", help, caches.statement_hits)?;
         let help = "Texts of SQL that had to be prepared";

@@ -19,7 +19,7 @@ const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// Returns the keys that a configuration names, if it names any. Blocks.
 pub(crate) fn of(config: &Config) -> anyhow::Result<Option<NodeKeys>> {
     match (&config.data_key_file, &config.data_key_command) {
-        (Some(path), _) => check_apart(path, &config.data)
+        (Some(path), _) => check_outside(path, &config.data)
             .and_then(|()| read_key_file(path))
             .context("data-key-file")
             .map(Some),
@@ -32,7 +32,7 @@ pub(crate) fn of(config: &Config) -> anyhow::Result<Option<NodeKeys>> {
 
 /// Fails if a key lies in the data directory. There it protects nothing, and the node might encrypt or remove it.
 #[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
-fn check_apart(key: &Path, data: &Path) -> anyhow::Result<()> {
+fn check_outside(key: &Path, data: &Path) -> anyhow::Result<()> {
     // Symlinks may lead into or out of the data directory, so check the real path of the key and of each parent folder.
     let named = std::path::absolute(key).context("find the current directory")?;
     let folders = named.ancestors().take_while(|it| !it.ends_with(".."));
@@ -74,14 +74,14 @@ fn run(line: &str, wait: Duration) -> anyhow::Result<NodeKeys> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", line]).stdin(Stdio::null());
     let mut child = command.stdout(Stdio::piped()).spawn().context("run it")?;
-    let (process, (tell, told)) = (rustix::process::Pid::from_child(&child), mpsc::channel());
+    let (process, (sender, receiver)) = (rustix::process::Pid::from_child(&child), mpsc::channel());
     std::thread::spawn(move || {
         let (pipe, mut output) = (child.stdout.take().expect("it is piped"), Vec::new());
         let read = pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut output);
         // The receiver is gone after the timeout.
-        let _ = tell.send(read.and(child.wait()).map(|status| (status, output)));
+        let _ = sender.send(read.and(child.wait()).map(|status| (status, output)));
     });
-    let ended = told.recv_timeout(wait).map_err(|_| {
+    let ended = receiver.recv_timeout(wait).map_err(|_| {
         let _ = rustix::process::kill_process(process, rustix::process::Signal::KILL);
         anyhow!("it did not end within {wait:?}")
     });
@@ -119,7 +119,7 @@ mod tests {
             ("data.key", true),
             ("data/../data.key", true),
         ] {
-            let checked = check_apart(&home.join(key), &home.join("data"));
+            let checked = check_outside(&home.join(key), &home.join("data"));
             assert_eq!(checked.is_ok(), is_apart, "{key}");
         }
     }

@@ -113,7 +113,7 @@ pub fn run_in(
                  build inside the checkout, or with LIBSQLITE3_FLAGS=-USQLITE_ENABLE_MEMORY_MANAGEMENT"
             );
         }
-        directory.wait_for_room_until(stop.clone());
+        directory.wait_for_space_until(stop.clone());
         let follow_keys = async {
             match &directory.encryption {
                 Some(encryption) => encryption.follow(config.data_key_file.as_deref()).await,

@@ -194,16 +194,16 @@ mod tests {
             ..Config::default()
         };
         let secrets = Secrets::open(&config).unwrap();
-        let shown = secrets.cluster.shown();
+        let shown = secrets.cluster.auth_header();
         assert!(!shown.is_empty());
         for content in ["", "# none\n", "short", "two words of it"] {
             let loaded = secrets.load(Kind::ClusterSecret, &path, content.as_bytes());
             assert!(loaded.is_err(), "{content}");
-            assert_eq!(secrets.cluster.shown(), shown);
+            assert_eq!(secrets.cluster.auth_header(), shown);
         }
         let other = secrets.load(Kind::ClusterSecret, &path, b"second-secret\nfirst-secret");
         other.unwrap();
-        assert_ne!(secrets.cluster.shown(), shown);
+        assert_ne!(secrets.cluster.auth_header(), shown);
         assert!(secrets.cluster.admit(&shown).is_some());
     }
 }

@@ -48,7 +48,7 @@ impl Tls {
             let Some(address) = address.filter(|address| address.tls) else {
                 continue;
             };
-            if let Some(cause) = certificate.refused_as(&address.host) {
+            if let Some(cause) = certificate.name_mismatch(&address.host) {
                 tracing::warn!(%url, cause, "others will refuse this node's certificate");
             }
         }

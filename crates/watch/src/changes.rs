@@ -43,7 +43,7 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use prometheus_client::registry::Registry;
 use tidemark_host::Threads;
 use tidemark_host::budget::Budget;
-use tidemark_protocol::changes::{ChangeSource, ChangeStream, ChangesRequest, Item, Opened};
+use tidemark_protocol::changes::{ChangeSource, ChangeStream, ChangesRequest, Item, OpenOutcome};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{DatabaseId, Failure};
 
@@ -84,7 +84,11 @@ impl Drop for Changes {
 
 #[async_trait]
 impl ChangeSource for Changes {
-    async fn open(&self, database: DatabaseId, request: ChangesRequest) -> Result<Opened, Failure> {
+    async fn open(
+        &self,
+        database: DatabaseId,
+        request: ChangesRequest,
+    ) -> Result<OpenOutcome, Failure> {
         request.validate()?;
         // Fetch the first item now, so that a cursor that cannot be served fails before the HTTP status is sent.
         let opened = async {
@@ -92,8 +96,10 @@ impl ChangeSource for Changes {
             Ok((consumer.next().await?, consumer))
         };
         match opened.await {
-            Ok((first, consumer)) => Ok(Opened::Stream(Box::new(Stream::new(first, consumer)))),
-            Err(Stop::Forward(forward)) => Ok(Opened::Forward(forward)),
+            Ok((first, consumer)) => {
+                Ok(OpenOutcome::Stream(Box::new(Stream::new(first, consumer))))
+            }
+            Err(Stop::Forward(forward)) => Ok(OpenOutcome::Forward(forward)),
             Err(Stop::Failed(failure)) => Err(failure),
         }
     }

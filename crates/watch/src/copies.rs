@@ -95,7 +95,7 @@ pub(crate) struct Contract {
 
 /// Whether the local copy meets a read's consistency requirements, or the read must be forwarded.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Admitted {
+pub(crate) enum Admission {
     /// The copy has reached this position, which meets the requirements. So does every later one.
     At(Position, Delivered),
     Forward(Why),
@@ -107,9 +107,9 @@ impl dyn Copies {
         &self,
         database: DatabaseId,
         contract: Contract,
-    ) -> Result<Admitted, Failure> {
+    ) -> Result<Admission, Failure> {
         if let Some(position) = self.find(database).and_then(|copy| copy.meets(&contract)) {
-            return Ok(Admitted::At(position, Delivered::default()));
+            return Ok(Admission::At(position, Delivered::default()));
         }
         let nothing = without_params("SELECT 1");
         let call = Deadline::after(contract.deadline).call(Rights::ALL, None);
@@ -120,8 +120,8 @@ impl dyn Copies {
             ..Execute::new(call, database, vec![nothing])
         };
         Ok(match self.read(request).await? {
-            Executed::Answer(answer) => Admitted::At(answer.bookmark.claimed(), answer.delivered),
-            Executed::Forward(why) => Admitted::Forward(why),
+            Executed::Answer(answer) => Admission::At(answer.bookmark.claimed(), answer.delivered),
+            Executed::Forward(why) => Admission::Forward(why),
         })
     }
 }

@@ -5,13 +5,14 @@
 //!
 //! 1. The first request for a database adds a listener and a task ([`database`]). Both end when no answer is cached any more.
 //! 2. A query runs on a view, which reports its pages ([`run`]). The [`table`] caches the answer, with the positions at which it is valid.
-//! 3. Before readers see a write, the listener invalidates the answers that depend on its pages ([`written`]). If it finds none, it
+//! 3. Before readers see a write, the listener invalidates the answers that depend on its pages ([`invalidation`]). If it finds none, it
 //!    wakes no task.
 //! 4. A [`read`] takes a cached answer that meets its contract. Otherwise identical reads share one run.
 //! 5. A [`round`] runs the live queries that were invalidated, all on one view, and then publishes their answers atomically.
 //! 6. A [`socket`] compares the published ETags with those that it has sent. So a slow client has no queue.
 
 mod database;
+mod invalidation;
 mod metrics;
 mod patch;
 mod query;
@@ -22,7 +23,6 @@ mod socket;
 mod table;
 #[cfg(test)]
 mod tests;
-mod written;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

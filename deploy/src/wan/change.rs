@@ -93,7 +93,7 @@ pub enum ChangeError {
 
 impl<C> Change<C> {
     /// Returns `base` with this change applied.
-    pub(super) fn over(&self, base: Link) -> Result<Link, ChangeError> {
+    pub(super) fn apply_to(&self, base: Link) -> Result<Link, ChangeError> {
         let time = |field, given: Option<f64>, otherwise| match given {
             None => Ok(otherwise),
             Some(ms) => Duration::try_from_secs_f64(ms / 1000.0)

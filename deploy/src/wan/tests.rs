@@ -65,7 +65,7 @@ impl Service {
         let url = format!("http://{}", face.local_addr().unwrap());
         let router = control(Arc::clone(&wan));
         tokio::spawn(async move { axum::serve(face, router).await });
-        tidemark_net::choose_cryptography();
+        tidemark_net::install_crypto_provider();
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         Self { wan, url, http }
     }

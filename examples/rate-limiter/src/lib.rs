@@ -153,9 +153,9 @@ impl Limiter {
             params,
         };
         let window = Value::from(window_ms);
-        let places = Value::from(i64::from(self.requests));
+        let slots = Value::from(i64::from(self.requests));
         let statements = vec![
-            statement(TAKE, vec![key.clone(), now.clone(), window.clone(), places]),
+            statement(TAKE, vec![key.clone(), now.clone(), window.clone(), slots]),
             statement(SWEEP, vec![now.clone(), window.clone()]),
             statement(REPORT, vec![key, now, window]),
         ];

@@ -10,7 +10,7 @@ use tidemark_client::{Error, FailureKind};
 use uuid::Uuid;
 
 use crate::page;
-use crate::visit::Forget;
+use crate::visit::ClearBookmark;
 
 /// Why a request failed.
 #[derive(Debug)]
@@ -32,17 +32,17 @@ impl From<Error> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         match self {
-            Self::EmptyCart => said(
+            Self::EmptyCart => error_page(
                 StatusCode::CONFLICT,
                 "Your cart is empty",
                 "So nothing was ordered.",
             ),
-            Self::OutOfStock => said(
+            Self::OutOfStock => error_page(
                 StatusCode::CONFLICT,
                 "Somebody was faster",
                 "Less is left than your cart holds. Nothing was ordered, and your cart is as it was.",
             ),
-            Self::NoOrder => said(
+            Self::NoOrder => error_page(
                 StatusCode::NOT_FOUND,
                 "No such order",
                 "You have no order of this number.",
@@ -76,35 +76,35 @@ fn from_database(error: &Error) -> Response {
         kind,
         Some(FailureKind::BadBookmark | FailureKind::LostBookmark)
     ) {
-        let page = said(
+        let page = error_page(
             StatusCode::CONFLICT,
             "Your session is over",
             "Nothing happened. Load the page again to go on.",
         );
-        return (Extension(Forget), page).into_response();
+        return (Extension(ClearBookmark), page).into_response();
     }
     if error.may_have_happened() {
-        return said(
+        return error_page(
             StatusCode::GATEWAY_TIMEOUT,
             "We do not know whether that worked",
             &format!("Look before you try again: {error}."),
         );
     }
     if matches!(kind, Some(FailureKind::Sql | FailureKind::BadRequest)) {
-        return said(
+        return error_page(
             StatusCode::BAD_REQUEST,
             "That cannot be",
             &format!("Nothing happened: {error}."),
         );
     }
-    said(
+    error_page(
         StatusCode::SERVICE_UNAVAILABLE,
         "Not now",
         &format!("Nothing happened, so try again later: {error}."),
     )
 }
 
-fn said(status: StatusCode, title: &str, text: &str) -> Response {
+fn error_page(status: StatusCode, title: &str, text: &str) -> Response {
     let page = page::message(title, &html! { p { (text) } });
     (status, page).into_response()
 }

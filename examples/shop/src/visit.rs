@@ -53,27 +53,27 @@ pub(crate) async fn carry_bookmark(
         customer: known.unwrap_or_else(|| Uuid::new_v4().to_string()),
         session: shop.database.session(start),
     };
-    jar = jar.add(lasting(CUSTOMER, visit.customer.clone()));
+    jar = jar.add(cookie(CUSTOMER, visit.customer.clone()));
     request.extensions_mut().insert(visit.clone());
 
     let response = next.run(request).await;
 
-    if response.extensions().get::<Forget>().is_some() {
+    if response.extensions().get::<ClearBookmark>().is_some() {
         jar = jar.remove(Cookie::build(BOOKMARK).path("/"));
     } else if let Some(bookmark) = visit.session.bookmark()
         && seen.as_ref() != Some(&bookmark)
     {
-        jar = jar.add(lasting(BOOKMARK, bookmark));
+        jar = jar.add(cookie(BOOKMARK, bookmark));
     }
     (jar, response).into_response()
 }
 
 /// A response extension that clears the visitor's bookmark cookie.
 #[derive(Clone, Debug)]
-pub(crate) struct Forget;
+pub(crate) struct ClearBookmark;
 
 /// A permanent cookie, hidden from scripts and not sent with cross-site forms. Behind HTTPS add `secure(true)`.
-fn lasting(name: &'static str, value: String) -> Cookie<'static> {
+fn cookie(name: &'static str, value: String) -> Cookie<'static> {
     Cookie::build((name, value))
         .path("/")
         .http_only(true)

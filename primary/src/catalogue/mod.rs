@@ -37,7 +37,7 @@ pub(crate) use self::pending_branch::is_pending;
 pub(crate) const CATALOGUE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A newly published state of the catalogue, and how it differs from the previous one.
-struct Adopted {
+struct CatalogueUpdate {
     new: Arc<Catalogue>,
     /// The databases that were deleted.
     gone: Vec<LocalId>,
@@ -162,11 +162,11 @@ impl CatalogueView {
         let (position, reading) = match read_catalogue(&handle, known) {
             Ok(Some(read)) => read,
             unread => {
-                self.databases.put_back_installed(installed);
+                self.databases.requeue_installed(installed);
                 return unread.map(drop);
             }
         };
-        let Adopted {
+        let CatalogueUpdate {
             new,
             gone,
             listed,
@@ -176,7 +176,7 @@ impl CatalogueView {
         if let Some(cells) = new.cells() {
             self.tracker.check.require();
             self.directory.set_cells(Arc::clone(cells));
-            self.databases.close_given(&new);
+            self.databases.close_moved(&new);
         }
         if let Some(archive) = &self.archive {
             archive.pins.set_branches(new.origins().collect());
@@ -197,7 +197,7 @@ impl CatalogueView {
                 self.databases.remove(database);
             }
         } else {
-            self.databases.put_back_installed(unlisted);
+            self.databases.requeue_installed(unlisted);
         }
         // Register new databases now, because replicas request them before their first write.
         for database in listed {
@@ -221,7 +221,7 @@ impl CatalogueView {
     }
 
     /// Publishes a newer state of the catalogue.
-    fn adopt(&self, reading: CatalogueReading) -> Adopted {
+    fn adopt(&self, reading: CatalogueReading) -> CatalogueUpdate {
         let mut current = self.databases.context.catalogue.write();
         let restricted = current
             .as_ref()
@@ -234,7 +234,7 @@ impl CatalogueView {
                 let (listed, gone): (Vec<_>, Vec<_>) =
                     changes.databases().partition(|(_, entry)| entry.is_some());
                 let ids = |of: Vec<(LocalId, _)>| of.into_iter().map(|(id, _)| id).collect();
-                Adopted {
+                CatalogueUpdate {
                     new: Arc::clone(current),
                     gone: ids(gone),
                     listed: ids(listed),
@@ -247,7 +247,7 @@ impl CatalogueView {
                 let old = current.replace(Arc::clone(&new));
                 let before = old.iter().flat_map(|old| old.entries());
                 let gone = before.filter(|entry| new.get(entry.id).is_none());
-                Adopted {
+                CatalogueUpdate {
                     gone: gone.map(|entry| entry.id).collect(),
                     listed: new.entries().map(|entry| entry.id).collect(),
                     restricted,

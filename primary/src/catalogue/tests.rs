@@ -4,7 +4,7 @@
 
 use tidemark_catalogue::{statement, text};
 use tidemark_protocol::CellId;
-use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::catalogue::HiddenReason;
 
 use crate::testing::start_with_database;
 
@@ -14,7 +14,7 @@ async fn rule_5_a_follower_that_has_not_read_the_decision_does_so_before_it_serv
     let (_directory, primary, handle, term) = start_with_database().await;
     let (view, database) = (&primary.catalogue, handle.id());
     let before = view.get();
-    let name = text(Hidden::Given(CellId(1)).name(database, "orders"));
+    let name = text(HiddenReason::Given(CellId(1)).name(database, "orders"));
     let hide = vec![statement("UPDATE databases SET name = ?", [name])];
     view.write(hide, None, term).await.unwrap();
     view.refresh().await.unwrap();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use prometheus_client::registry::Registry;
-use tidemark_catalogue::{Catalogue, Tables, Written};
+use tidemark_catalogue::{Catalogue, Tables, WriteOutcome};
 use tidemark_cells::{Cluster, ClusterConfig, OwnCell, Voter};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellId;
@@ -61,12 +61,12 @@ impl Tables for CatalogueView {
         database: LocalId,
         statements: Vec<Statement>,
         request: Option<RequestId>,
-    ) -> Result<Written, Failure> {
+    ) -> Result<WriteOutcome, Failure> {
         let written = self.write_to(database, statements, request, term).await?;
         if database == LocalId::CATALOGUE {
             self.refresh_after_write().await?;
         }
-        Ok(Written {
+        Ok(WriteOutcome {
             wrote: written.wrote,
             repeated: written.repeated,
         })

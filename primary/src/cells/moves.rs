@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use tidemark_consensus::{Command, Proposed, TableSnapshot};
 use tidemark_engine::Database;
 use tidemark_host::DiskPath;
-use tidemark_moves::{Held, MovableCopies};
+use tidemark_moves::{HeldDatabase, MovableCopies};
 use tidemark_protocol::{Failure, LocalId, Statement, Term, Transaction};
 use tokio::sync::oneshot;
 
@@ -52,7 +52,7 @@ impl MovableCopies for VoterCopies {
         handle.requests().await.ok_or_else(shut_down)
     }
 
-    async fn hold(&self, term: Term, database: LocalId) -> Result<Held, Failure> {
+    async fn hold(&self, term: Term, database: LocalId) -> Result<HeldDatabase, Failure> {
         WriterHold::take(self.handle(database).await?, term).await
     }
 
@@ -63,13 +63,15 @@ impl MovableCopies for VoterCopies {
             context.disk_room.refresh().await;
         }
         let admission = DatabaseAdmission::new(Arc::clone(context), record.header().database);
-        admission.take_room(bytes, !is_last).map_err(|refusal| {
-            let text = format!("the target cannot keep the pages: {refusal}");
-            match is_last || refusal.kind.retryable() {
-                true => Failure::unavailable(text),
-                false => Failure::too_large(text),
-            }
-        })?;
+        admission
+            .reserve_space(bytes, !is_last)
+            .map_err(|refusal| {
+                let text = format!("the target cannot keep the pages: {refusal}");
+                match is_last || refusal.kind.retryable() {
+                    true => Failure::unavailable(text),
+                    false => Failure::too_large(text),
+                }
+            })?;
         let (done, outcome) = oneshot::channel();
         // Ignore a failed send: the caller may have been cancelled.
         let done = |outcome| drop(done.send(outcome));

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use crate::failures::not_leading;
 use crate::leader::{Leader, LeaderResources};
 use crate::sabotage;
-use crate::standstill::for_commit;
+use crate::stall_timeout::commit_deadline;
 
 /// The pause after the first failed try. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -105,10 +105,10 @@ impl Fill<'_> {
     async fn run(mut self) -> Self {
         let (branch, origin) = (self.branch, self.origin);
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-        while self.is_wanted() {
+        while self.is_needed() {
             match self.try_once().await {
                 Ok(()) => tracing::info!(%branch, %origin, "a branch has its content"),
-                Err(_) if !self.is_wanted() => {}
+                Err(_) if !self.is_needed() => {}
                 Err(FillError::NoOrigin(error)) => {
                     tracing::error!(%branch, %origin, %error, "the origin of a branch cannot be read on this node");
                     self.hand_over().await;
@@ -123,13 +123,13 @@ impl Fill<'_> {
         self
     }
 
-    fn is_wanted(&self) -> bool {
+    fn is_needed(&self) -> bool {
         self.leader.tracker.term() == Some(self.leader.term)
             && self.leader.lacks_content(self.branch)
     }
 
     async fn wait_while(&self, waits: impl Fn() -> bool) {
-        while self.is_wanted() && waits() {
+        while self.is_needed() && waits() {
             sleep(CHECK_EVERY).await;
         }
     }
@@ -137,7 +137,7 @@ impl Fill<'_> {
     async fn try_once(&self) -> Result<(), FillError> {
         let (leader, Origin { database, position }) = (self.leader, self.origin);
         self.wait_while(sabotage::holds_back_content).await;
-        if !self.is_wanted() {
+        if !self.is_needed() {
             return Err(not_leading().into());
         }
         let handle = leader.databases.handle(self.branch).await?;
@@ -146,7 +146,7 @@ impl Fill<'_> {
         let content = content.map_err(FillError::NoOrigin)?;
         self.note_members(&catalogue)?;
         drop(catalogue);
-        let deadline = for_commit(Deadline::after(LONG_WORK_MAX), content.hashes().len());
+        let deadline = commit_deadline(Deadline::after(LONG_WORK_MAX), content.hashes().len());
         handle.fill(content.into(), leader.term, deadline).await?;
         Ok(())
     }

@@ -60,7 +60,7 @@ impl PastStates {
     async fn keep_for_leader(&self, origin: Origin) -> Result<(), Failure> {
         self.wait_applied(origin).await;
         let catalogue = self.catalogue.require()?;
-        self.keep_origin(&catalogue, origin).await.map(drop)
+        self.pin_origin(&catalogue, origin).await.map(drop)
     }
 }
 

@@ -34,7 +34,7 @@ pub enum DatabasesError {
     StillRead { database: LocalId, waited: Duration },
     /// The local copy advanced beyond the peer's copy during the download.
     #[error("database {database} went on while a peer's copy came in")]
-    WentOn { database: LocalId },
+    LocalAhead { database: LocalId },
     /// The new files could not be put in place.
     #[error("cannot replace database {database}")]
     Replace {

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tidemark_engine::{
-    Database, EngineError, ImageReceiver, Listeners, Options, genesis_position, is_marked, is_open,
-    mark_damaged, opens_quickly,
+    Database, EngineError, ImageReceiver, Listeners, Options, genesis_position, is_marked_damaged,
+    is_open, mark_damaged, opens_quickly,
 };
 use tidemark_history::Archive;
 use tidemark_host::budget::{Holder, Reservation};
@@ -46,7 +46,7 @@ const READERS_WAIT: Duration = Duration::from_secs(120);
 /// The time between two checks whether a database's files are closed.
 const CLOSE_CHECK: Duration = Duration::from_millis(1);
 /// The number of locks under which files are opened and closed. Databases that share one wait for each other.
-const CHANGING: usize = 64;
+const OPEN_LOCKS: usize = 64;
 
 #[derive(Clone, Debug)]
 enum Slot {
@@ -91,7 +91,7 @@ pub(crate) struct Databases {
     /// Databases whose files are being removed.
     removing: parking_lot::Mutex<HashSet<LocalId>>,
     /// Striped locks, held while a database is opened, closed or removed, so the same files are never open twice.
-    changing: [Mutex<()>; CHANGING],
+    open_lock: [Mutex<()>; OPEN_LOCKS],
     /// The node is stopping and opens no more databases.
     closed: AtomicBool,
 }
@@ -118,7 +118,7 @@ impl Databases {
             unfinished: parking_lot::Mutex::default(),
             installed: parking_lot::Mutex::default(),
             removing: parking_lot::Mutex::default(),
-            changing: std::array::from_fn(|_| Mutex::default()),
+            open_lock: std::array::from_fn(|_| Mutex::default()),
             closed: AtomicBool::new(false),
         }))
     }
@@ -242,10 +242,10 @@ impl Databases {
         (handles, asleep)
     }
 
-    fn changing(&self, database: LocalId) -> &Mutex<()> {
+    fn open_lock(&self, database: LocalId) -> &Mutex<()> {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(database);
-        let at = usize::try_from(hash % CHANGING as u64).expect("below CHANGING");
-        &self.changing[at]
+        let at = usize::try_from(hash % OPEN_LOCKS as u64).expect("below OPEN_LOCKS");
+        &self.open_lock[at]
     }
 
     /// Opens a database, or creates its files. The work continues if the caller is dropped.
@@ -298,7 +298,7 @@ impl Databases {
         self: Arc<Self>,
         database: LocalId,
     ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
-        let _changing = self.changing(database).lock().await;
+        let _open_lock = self.open_lock(database).lock().await;
         if let Some(handle) = self.get(database) {
             return Ok(handle);
         }
@@ -328,7 +328,7 @@ impl Databases {
         if found.is_some_and(|found| found.reached(&committed)) {
             return;
         }
-        handle.lacks(committed);
+        handle.set_committed(committed);
         if found.is_some() || was_open {
             let database = handle.id();
             tracing::error!(%database, ?found, %committed, "the files of a closed database changed");
@@ -350,7 +350,7 @@ impl Databases {
         Ok(handle)
     }
 
-    /// Opens the files. The caller holds `changing` or is replacing the database, and publishes the handle.
+    /// Opens the files. The caller holds `open_lock` or is replacing the database, and publishes the handle.
     async fn open_files(
         &self,
         database: LocalId,
@@ -418,9 +418,9 @@ impl Databases {
     /// that takes longer than `limit`.
     pub(crate) async fn close(&self, limit: Duration) -> bool {
         self.closed.store(true, Ordering::Release);
-        for changing in &self.changing {
+        for open_lock in &self.open_lock {
             // Wait for a database that is being opened or closed.
-            drop(changing.lock().await);
+            drop(open_lock.lock().await);
         }
         let slots = std::mem::take(&mut *self.slots.write());
         let open = slots.iter().filter(|it| matches!(it.1, Slot::Open(_)));
@@ -493,7 +493,7 @@ fn set_aside(
         error.is_damaged_content() || (error.is_damage() && consensus.has_other_voters())
     });
     // Marking the database as damaged twice would overwrite the files that were set aside the first time.
-    if !can_repair || is_marked(directory) {
+    if !can_repair || is_marked_damaged(directory) {
         return Err(error);
     }
     let error = with_causes(&error);

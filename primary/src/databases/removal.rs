@@ -21,8 +21,8 @@ use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::answers::{KEPT_MS, LastWrites};
 use tidemark_consensus::{Manifest, unreadable_requests};
 use tidemark_engine::{genesis_position, is_open};
-use tidemark_host::{DiskPath, if_there, poll_until};
-use tidemark_protocol::catalogue::Hidden;
+use tidemark_host::{DiskPath, if_exists, poll_until};
+use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::{Failure, LocalId};
 use tokio::task::JoinHandle;
 
@@ -133,14 +133,14 @@ impl Databases {
     }
 
     /// Blocks client access to the databases that have moved to another cell. Their files stay.
-    pub(crate) fn close_given(&self, catalogue: &Catalogue) {
+    pub(crate) fn close_moved(&self, catalogue: &Catalogue) {
         let given = || {
             let given = catalogue
                 .hidden()
-                .filter(|it| matches!(it.hidden(), Some(Hidden::Given(_))));
+                .filter(|it| matches!(it.hidden(), Some(HiddenReason::Given(_))));
             given.map(|entry| entry.id)
         };
-        self.context.departures.set_given(given().collect());
+        self.context.departures.set_moved(given().collect());
         for handle in given().filter_map(|database| self.peek(database)) {
             handle.dismiss_readers();
         }
@@ -151,7 +151,7 @@ impl Databases {
     pub(crate) fn begin_at(&self, manifest: &Manifest) {
         if let Some(catalogue) = self.peek(LocalId::CATALOGUE) {
             let logged = manifest.positions.get(&LocalId::CATALOGUE);
-            catalogue.lacks(logged.copied().unwrap_or_else(genesis_position));
+            catalogue.set_committed(logged.copied().unwrap_or_else(genesis_position));
         }
         self.note_installed(manifest.positions.keys().copied());
     }
@@ -159,12 +159,12 @@ impl Databases {
     /// Queues these databases for a deletion check at the next catalogue refresh. The transaction that listed each one must already
     /// be applied to, or queued for, the local catalogue.
     pub(crate) fn note_installed(&self, databases: impl IntoIterator<Item = LocalId>) {
-        self.put_back_installed(databases);
+        self.requeue_installed(databases);
         self.context.catalogue_changed.notify_one();
     }
 
     /// Requeues databases that cannot be checked for deletion yet.
-    pub(crate) fn put_back_installed(&self, databases: impl IntoIterator<Item = LocalId>) {
+    pub(crate) fn requeue_installed(&self, databases: impl IntoIterator<Item = LocalId>) {
         self.installed.lock().extend(databases);
     }
 
@@ -192,7 +192,7 @@ impl Databases {
             tracing::warn!(%database, %error, "a deletion is not noted, only done");
         }
         // Wait for any task that is opening the database: it has not seen the deletion, and may still create files.
-        drop(self.changing(database).lock().await);
+        drop(self.open_lock(database).lock().await);
         let is_free = || !self.reserved.lock().contains(&database) && !is_open(&directory);
         let waited = READERS_WAIT;
         if !poll_until(waited, is_free).await {
@@ -211,6 +211,6 @@ impl Databases {
 }
 
 fn remove_directory(path: &DiskPath) -> Result<(), DatabasesError> {
-    if_there(path.remove_dir_all()).map_err(io_error("remove", path))?;
+    if_exists(path.remove_dir_all()).map_err(io_error("remove", path))?;
     Ok(())
 }

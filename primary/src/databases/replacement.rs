@@ -105,7 +105,7 @@ impl Databases {
     ) -> Result<(), DatabasesError> {
         let database = reservation.database;
         let old = {
-            let _changing = self.changing(database).lock().await;
+            let _open_lock = self.open_lock(database).lock().await;
             if self.is_gone(database) {
                 return Err(DatabasesError::Gone { database });
             }
@@ -113,7 +113,7 @@ impl Databases {
             self.slots.write().remove(&database)
         };
         let replaced = self.replace_closed(database, old, copy).await;
-        let _changing = self.changing(database).lock().await;
+        let _open_lock = self.open_lock(database).lock().await;
         self.replacing.write().remove(&database);
         if self.is_gone(database) && replaced.is_err() {
             return Err(DatabasesError::Gone { database });
@@ -122,7 +122,7 @@ impl Databases {
         self.publish(handle)?;
         is_new
             .then_some(())
-            .ok_or(DatabasesError::WentOn { database })
+            .ok_or(DatabasesError::LocalAhead { database })
     }
 
     /// Returns a handle of the copy that remains, and whether that is the new one. The caller publishes it.

@@ -29,9 +29,9 @@ use crate::pipeline::DatabaseHandle;
 /// The time between two scans for idle databases.
 const SCAN_EVERY: Duration = Duration::from_secs(1);
 /// How many times to check whether a writer has become idle after persisting.
-const REST_CHECKS: u32 = 5;
+const IDLE_CHECKS: u32 = 5;
 /// How many databases close at once. Each may sync two files.
-const AT_ONCE: usize = 8;
+const CLOSING_MAX: usize = 8;
 
 impl Databases {
     /// Until `stop`, closes the databases that were not used for `idle_wait`. It also closes the least recently used ones
@@ -46,7 +46,7 @@ impl Databases {
         scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = scan.tick() => self.all().iter().for_each(|handle| handle.write_if_quiet()),
+                _ = scan.tick() => self.all().iter().for_each(|handle| handle.flush_if_idle()),
                 () = self.budget().shortage() => {}
                 () = stop.cancelled() => return,
             }
@@ -71,7 +71,7 @@ impl Databases {
 
     async fn put_all_to_sleep(&self, databases: Vec<LocalId>) {
         stream::iter(databases)
-            .for_each_concurrent(AT_ONCE, async |database| {
+            .for_each_concurrent(CLOSING_MAX, async |database| {
                 if let Err(error) = self.put_to_sleep(database).await {
                     tracing::warn!(%database, %error, "an idle database stays open");
                 }
@@ -100,7 +100,7 @@ impl Databases {
             open.filter(|it| self.may_sleep(it.id()) && is_unused(it) && it.damage().is_none());
         let mut unused: Vec<_> = open.map(|it| (it.used_at(), it.id())).collect();
         unused.sort_unstable();
-        let count = (unused.len() / 64).max(2 * AT_ONCE);
+        let count = (unused.len() / 64).max(2 * CLOSING_MAX);
         let oldest = unused.into_iter().map(|(_, id)| id).take(count);
         Box::pin(self.put_all_to_sleep(oldest.collect())).await;
     }
@@ -131,7 +131,7 @@ impl Databases {
 
     /// Closes the files of a database unless it is in use. Returns whether they are closed.
     pub(crate) async fn put_to_sleep(&self, database: LocalId) -> Result<bool, DatabasesError> {
-        let _changing = self.changing(database).lock().await;
+        let _open_lock = self.open_lock(database).lock().await;
         let Some(handle) = self.peek(database) else {
             return Ok(false);
         };
@@ -140,7 +140,7 @@ impl Databases {
         }
         let durable = handle.persist().await?;
         // The writer may need a moment to become idle after `persist`. If it has more work, the next scan tries again.
-        for _ in 0..REST_CHECKS {
+        for _ in 0..IDLE_CHECKS {
             if handle.is_at_rest() {
                 break;
             }

@@ -29,7 +29,7 @@ use crate::config::PrimaryConfig;
 use crate::databases::Databases;
 use crate::failures::{full, shut_down};
 use crate::pipeline::DatabaseHandle;
-use crate::standstill::while_moving;
+use crate::stall_timeout::unless_stalled;
 
 pub(crate) use self::changes::VoterPast;
 pub(crate) use self::copies::{BODY_BYTES_MAX, copy_routes};
@@ -233,7 +233,7 @@ impl PastStates {
     }
 
     /// Makes sure that the history has the present state of a database.
-    pub(crate) async fn keep_present(
+    pub(crate) async fn archive_current(
         &self,
         catalogue: &Catalogue,
         database: LocalId,
@@ -280,7 +280,7 @@ impl PastStates {
     ) -> Result<State, Failure> {
         let built = self.archive()?.build_state(database, position);
         let failures = self.failures(catalogue, catalogue.uuid_of(database));
-        self.watch(built)
+        self.await_archive(built)
             .await?
             .map_err(|error| failures.of_position(position, error))
     }
@@ -300,7 +300,7 @@ impl PastStates {
                     .await);
             }
             let present = Some(Arc::clone(present));
-            self.watch(archive.past_pages(found.stay.id, found.position, present))
+            self.await_archive(archive.past_pages(found.stay.id, found.position, present))
                 .await
         };
         self.explained(found, while_open(handle, pages).await?)
@@ -325,7 +325,7 @@ impl PastStates {
                     .await);
             }
             let present = Some(Arc::clone(present));
-            self.watch(archive.past_state(found.stay.id, found.position, present, options))
+            self.await_archive(archive.past_state(found.stay.id, found.position, present, options))
                 .await
         };
         self.explained(found, while_open(handle, state).await?)
@@ -348,9 +348,9 @@ impl PastStates {
     }
 
     /// Waits for a past state while the archive makes progress.
-    async fn watch<F: Future>(&self, work: F) -> Result<F::Output, Failure> {
+    async fn await_archive<F: Future>(&self, work: F) -> Result<F::Output, Failure> {
         let (archive, deadline) = (self.archive()?, Deadline::after(LONG_WORK_MAX));
-        while_moving(deadline, || archive.progress(), Box::pin(work)).await
+        unless_stalled(deadline, || archive.progress(), Box::pin(work)).await
     }
 
     fn explained<T>(

@@ -20,8 +20,8 @@ use crate::calls::{Operations, call};
 use crate::config::PrimaryConfig;
 use crate::pipeline::DatabaseHandle;
 use crate::testing::{
-    INSERT, TABLE, Ticking, database_in, serving_after, start_by, start_changed, start_in_time,
-    start_with_database, write,
+    INSERT, TABLE, TickingClock, database_in, serving_after, start_changed, start_ticking,
+    start_with_clock, start_with_database, write,
 };
 use crate::voter::Primary;
 
@@ -189,7 +189,7 @@ async fn damage_is_found_by_the_next_proof_and_nothing_is_removed_until_it_is_me
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
     let home = TempDir::new().unwrap();
-    let primary = start_in_time(home.path()).await;
+    let primary = start_ticking(home.path()).await;
     let term = serving_after(&primary, Default::default()).await;
     for (name, jurisdiction) in [("free", None), ("bound", Some("us"))] {
         let handle = database_in(&primary, name, jurisdiction).await;
@@ -212,8 +212,8 @@ async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_without_a_history_is_not_undone_once_its_record_has_expired() {
     let home = TempDir::new().unwrap();
-    let clock = Arc::<Ticking>::default();
-    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let clock = Arc::<TickingClock>::default();
+    let primary = start_with_clock(home.path(), Arc::clone(&clock)).await;
     let term = serving_after(&primary, Default::default()).await;
     let other = database_in(&primary, "other", None).await.id();
     let handle = database_in(&primary, "shop", None).await;
@@ -239,7 +239,7 @@ async fn deletion_without_a_history_is_not_undone_once_its_record_has_expired() 
     primary.stop().await;
     drop(primary);
 
-    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let primary = start_with_clock(home.path(), Arc::clone(&clock)).await;
     let refusal = primary.undelete(shop.uuid_if_first()).await.unwrap_err();
     assert!(
         refusal.message.contains("may lack the last writes"),
@@ -252,7 +252,7 @@ async fn deletion_without_a_history_is_not_undone_once_its_record_has_expired() 
 #[tokio::test(flavor = "multi_thread")]
 async fn unreadable_history_fails_the_list_of_deletions_but_not_the_search_for_another_name() {
     let home = TempDir::new().unwrap();
-    let primary = start_in_time(home.path()).await;
+    let primary = start_ticking(home.path()).await;
     serving_after(&primary, Default::default()).await;
     let id = database_in(&primary, "gone", None).await.id();
     primary.delete(id.uuid_if_first(), None).await.unwrap();

@@ -2,8 +2,8 @@
 
 use tidemark_catalogue::answers::{self, AnswerRow};
 use tidemark_catalogue::databases::{self, require_owned};
+use tidemark_catalogue::outbox::note_deleted_by;
 use tidemark_catalogue::settings::{self, ORIGIN, is_unmet, remove_setting, set_size_limit};
-use tidemark_catalogue::untold::note_deleted_by;
 use tidemark_protocol::node::{
     DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
 };
@@ -71,7 +71,7 @@ impl Leader<'_> {
             return Err(Failure::no_database(uuid));
         }
         self.catalogue.refresh_after_write().await?;
-        self.cluster.let_home_hear().await;
+        self.cluster.wait_for_outbox().await;
         Ok(Deleted { lacks_last_state })
     }
 
@@ -110,7 +110,7 @@ impl Leader<'_> {
             self.write_if_owned((database, uuid), statements, request)
                 .await?;
             self.catalogue.refresh_after_write().await?;
-            self.cluster.let_home_hear().await;
+            self.cluster.wait_for_outbox().await;
         }
         Ok(info)
     }
@@ -158,7 +158,7 @@ impl Leader<'_> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use tidemark_catalogue::{statement, text};
-    use tidemark_protocol::catalogue::Hidden;
+    use tidemark_protocol::catalogue::HiddenReason;
     use tidemark_protocol::placement::CellId;
 
     use super::*;
@@ -173,7 +173,7 @@ mod tests {
         leader.write_catalogue(vec![cells], None).await.unwrap();
         primary.catalogue.refresh().await.unwrap();
 
-        let given = text(Hidden::Given(CellId(1)).name(id, "orders"));
+        let given = text(HiddenReason::Given(CellId(1)).name(id, "orders"));
         let give = statement("UPDATE databases SET name = ?", [given]);
         let uuid = id.uuid_if_first();
         let request = Some(RequestId::from_bytes([1; 16]));

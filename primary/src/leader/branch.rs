@@ -34,7 +34,7 @@ impl Leader<'_> {
                 .list(self.new_database_id(), new.create, new.request, new.origin)
                 .await;
         }
-        self.carry_out(plan, deadline).await
+        self.execute_plan(plan, deadline).await
     }
 
     pub(super) async fn plan_branch(

@@ -18,7 +18,7 @@
 mod copies;
 
 use tidemark_archive::Link;
-use tidemark_catalogue::settings::{FORMER, Former, ORIGIN, set_setting};
+use tidemark_catalogue::settings::{FORMER, FormerIdentity, ORIGIN, set_setting};
 use tidemark_catalogue::{databases, erasures, no_op};
 use tidemark_cells::{Claimed, name_exists};
 use tidemark_history::PastPages;
@@ -36,7 +36,7 @@ use super::{Leader, LeaderResources};
 use crate::catalogue::describe;
 use crate::failures::{not_leading, within};
 use crate::history::present_not_kept;
-use crate::standstill::{for_commit, while_moving};
+use crate::stall_timeout::{commit_deadline, unless_stalled};
 
 /// The disk space that a new database needs, including its history and its row in the catalogue.
 const EMPTY_DATABASE_BYTES: u64 = 64 << 10;
@@ -60,7 +60,7 @@ pub(crate) struct NewDatabase {
     /// The pages of the origin, if they came from another cell.
     pub(super) content: Option<PastPages>,
     /// For an undeletion, the database's identity before it was deleted.
-    pub(super) former: Option<Former>,
+    pub(super) former: Option<FormerIdentity>,
     /// For an undeletion, whether the restored state cannot be proved to be the database's last.
     pub(super) may_lack_writes: bool,
     /// Further statements that are committed when the database gets its name.
@@ -93,13 +93,13 @@ impl Drop for Creation<'_> {
 
 /// The outcome of reserving the name of a database that is being created.
 pub(super) enum Reservation<'a> {
-    Granted(Reserved<'a>),
+    Granted(ReservedName<'a>),
     /// An earlier try of the request created this database.
     Before(DatabaseInfo),
 }
 
 /// A database that is being created, and whose name is reserved.
-pub(super) struct Reserved<'a> {
+pub(super) struct ReservedName<'a> {
     creation: Creation<'a>,
     created_at: String,
     /// Statements that must be committed in the transaction that names the database.
@@ -108,7 +108,7 @@ pub(super) struct Reserved<'a> {
     _alone: Option<RwLockReadGuard<'a, ()>>,
 }
 
-impl Reserved<'_> {
+impl ReservedName<'_> {
     pub(super) fn database(&self) -> LocalId {
         self.creation.database
     }
@@ -128,7 +128,7 @@ impl<'a> Leader<'a> {
                 .await;
         }
         // Check the name first if the home cell is unreachable, so that failing requests do not fill the outbox for it.
-        if (self.cluster.home_is_away() || self.was_written(&name, request).await?)
+        if (self.cluster.is_home_unreachable() || self.was_written(&name, request).await?)
             && let Some(created) = self.created_before(&name, request).await?
         {
             return Ok(created);
@@ -240,7 +240,7 @@ impl<'a> Leader<'a> {
         }
     }
 
-    pub(super) async fn carry_out(
+    pub(super) async fn execute_plan(
         &self,
         plan: Plan,
         deadline: Deadline,
@@ -314,7 +314,7 @@ impl<'a> Leader<'a> {
             }
         };
         match claimed {
-            Claimed::Granted(inherited) => Ok(Reservation::Granted(Reserved {
+            Claimed::Granted(inherited) => Ok(Reservation::Granted(ReservedName {
                 creation,
                 created_at,
                 inherited,
@@ -325,7 +325,7 @@ impl<'a> Leader<'a> {
                 drop(creation);
                 self.remove_unfinished().await;
                 self.catalogue.refresh_after_write().await?;
-                self.cluster.let_home_hear().await;
+                self.cluster.wait_for_outbox().await;
                 Ok(Reservation::Before(created))
             }
         }
@@ -334,7 +334,7 @@ impl<'a> Leader<'a> {
     /// Commits a name that is reserved, with further statements.
     pub(super) async fn finish(
         &self,
-        mut reserved: Reserved<'_>,
+        mut reserved: ReservedName<'_>,
         name: &str,
         request: Option<RequestId>,
         mut statements: Vec<Statement>,
@@ -379,8 +379,8 @@ impl<'a> Leader<'a> {
         let pages = match &new.content {
             Some(content) => content.hashes().len().try_into().unwrap_or(u32::MAX),
             None => {
-                let kept = self.history.keep_origin(&catalogue, origin);
-                match while_moving(deadline, || archive.progress(), kept).await? {
+                let kept = self.history.pin_origin(&catalogue, origin);
+                match unless_stalled(deadline, || archive.progress(), kept).await? {
                     Err(lacking) if new.is_present && lacking.kind == FailureKind::BadRequest => {
                         return Err(present_not_kept(archive));
                     }
@@ -390,7 +390,7 @@ impl<'a> Leader<'a> {
         };
         let bytes = logged_bytes(pages as usize);
         let is_large = self.consensus.is_interleaved(bytes);
-        if is_large && new.content.is_none() && self.consensus.all_read_copies().await {
+        if is_large && new.content.is_none() && self.consensus.all_support_copies().await {
             let room = &self.context.disk_room;
             room.check_copy(&self.consensus, bytes as u64)?;
             let creation = self.list_copy(new).await?;
@@ -432,7 +432,7 @@ impl<'a> Leader<'a> {
             self.databases.handle(database).await?,
             content.hashes().len(),
         );
-        let deadline = for_commit(deadline, pages);
+        let deadline = commit_deadline(deadline, pages);
         let written = handle.restore(content, None, |_| Vec::new(), None, self.term, deadline);
         let (got, wanted) = (written.await?.position.checksum, origin.position.checksum);
         if got != wanted {

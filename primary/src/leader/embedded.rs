@@ -18,7 +18,7 @@ use tidemark_catalogue::settings::{EMBEDDED, set_setting};
 use tidemark_engine::{EngineError, Snapshot};
 use tidemark_host::Deadline;
 use tidemark_protocol::dump::DumpOutput;
-use tidemark_protocol::embedded::{Generations, Pulled, Wanted};
+use tidemark_protocol::embedded::{Generations, PullResult, PullTarget};
 use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Term, Transaction,
 };
@@ -46,9 +46,9 @@ struct NamedDatabase {
 
 impl NamedDatabase {
     /// Returns the newest generation if the client needs no pages.
-    fn nothing_new(&self, log: Option<&PageLog>, wanted: Wanted) -> Option<u32> {
+    fn nothing_new(&self, log: Option<&PageLog>, wanted: PullTarget) -> Option<u32> {
         let log = log.filter(|log| log.term == self.term)?;
-        if wanted != Wanted::Generation && Some(log.at) != self.handle.database().position() {
+        if wanted != PullTarget::Generation && Some(log.at) != self.handle.database().position() {
             return None;
         }
         match log.reply(wanted, 1) {
@@ -62,10 +62,10 @@ impl Leader<'_> {
     pub(crate) async fn pull(
         &self,
         uuid: DatabaseId,
-        wanted: Wanted,
+        wanted: PullTarget,
         output: DumpOutput,
         deadline: Deadline,
-    ) -> Result<Pulled, Failure> {
+    ) -> Result<PullResult, Failure> {
         let term = self.term;
         let (catalogue, handle) = self.open(uuid, deadline).await?;
         let database = handle.id();
@@ -81,9 +81,12 @@ impl Leader<'_> {
         handle.caught_up().await?;
         let named = NamedDatabase { name, handle, term };
         if let Some(newest) = named.nothing_new(log.lock().await.as_ref(), wanted) {
-            return Ok(Pulled::Newest(newest));
+            return Ok(PullResult::Newest(newest));
         }
-        let may_be_large = matches!(wanted, Wanted::File { .. } | Wanted::Frames { from: 1, .. });
+        let may_be_large = matches!(
+            wanted,
+            PullTarget::File { .. } | PullTarget::Frames { from: 1, .. }
+        );
         let _permit = if may_be_large {
             let copies = &self.context.environment.budget.embedded_copies;
             Some(copies.reserve(1).await)
@@ -104,7 +107,7 @@ impl Leader<'_> {
         let reply =
             reply.map_err(|error| Failure::bad_request(format!("database {uuid}: {error}")))?;
         if let Reply::Newest(newest) = reply {
-            return Ok(Pulled::Newest(newest));
+            return Ok(PullResult::Newest(newest));
         }
         let handle = named.handle;
         let write = move || {
@@ -114,7 +117,7 @@ impl Leader<'_> {
         };
         let written = self.context.on_sql_thread(write).await?;
         if written.map_err(|error| storage_failure(&error, uuid))? {
-            Ok(Pulled::Written)
+            Ok(PullResult::Written)
         } else {
             let text = "the copy was broken off; begin again";
             Err(Failure::unavailable(text).retry_after(Duration::from_secs(1)))

@@ -26,7 +26,7 @@ use tokio::time::sleep;
 use self::family::Family;
 use super::Leader;
 
-/// The path at which the leaders of other cells accept a [`Question`].
+/// The path at which the leaders of other cells accept a [`ErasureRequest`].
 pub(crate) const CELL_PATH: &str = "/tidemark/v1/cell/erasure";
 /// The time between two rounds while a move or a creation ends.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -36,7 +36,7 @@ const NAMED_MAX: usize = 10;
 /// An erasure request from the home cell to a cell. The response is a list of records, empty for `Delete` and `Mark`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Question {
+pub(crate) enum ErasureRequest {
     /// Lists the records of the databases that have or had this name or UUID.
     Find(String),
     /// Lists the records in which any of these UUIDs occurs.
@@ -62,7 +62,10 @@ impl Leader<'_> {
     async fn report(&self, family: &Family, deadline: Deadline) -> Result<Erasure, Failure> {
         let mut erasure = family.report();
         let named = self
-            .ask_cells(&Question::Find(erasure.database.name.clone()), deadline)
+            .ask_cells(
+                &ErasureRequest::Find(erasure.database.name.clone()),
+                deadline,
+            )
             .await?;
         let is_other = |it: &&Record| {
             it.state == State::Gone && it.deleted_ms.is_some() && !family.all().contains(&it.uuid)
@@ -108,17 +111,17 @@ impl Leader<'_> {
             if branches.is_none() {
                 refuse_branches(&family.report())?;
             }
-            let doomed = family.doomed(branches);
+            let to_erase = family.to_erase(branches);
             let in_state = |state| {
                 family
                     .uuids_in(state)
-                    .intersection(&doomed)
+                    .intersection(&to_erase)
                     .copied()
                     .collect()
             };
             let visible: BTreeSet<_> = in_state(State::Visible);
-            let question = if !visible.is_empty() {
-                Question::Delete(visible)
+            let message = if !visible.is_empty() {
+                ErasureRequest::Delete(visible)
             } else if !in_state(State::Invisible).is_empty() {
                 if deadline.remaining() < 4 * PAUSE {
                     let text = "a move or the creation of a branch has not ended: try again";
@@ -126,14 +129,14 @@ impl Leader<'_> {
                 }
                 sleep(PAUSE).await;
                 continue;
-            } else if !in_state(State::Gone).is_empty() || !doomed.is_subset(&marked) {
-                marked.extend(&doomed);
-                Question::Mark(family.named(&doomed))
+            } else if !in_state(State::Gone).is_empty() || !to_erase.is_subset(&marked) {
+                marked.extend(&to_erase);
+                ErasureRequest::Mark(family.named(&to_erase))
             } else {
                 return self.report(&family, deadline).await;
             };
             *has_begun = true;
-            self.ask_cells(&question, deadline).await?;
+            self.ask_cells(&message, deadline).await?;
         }
     }
 
@@ -144,7 +147,7 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<NamedDatabase, Failure> {
         let records = self
-            .ask_cells(&Question::Find(name_or_id.to_owned()), deadline)
+            .ask_cells(&ErasureRequest::Find(name_or_id.to_owned()), deadline)
             .await?;
         let exists = |it: &Record| matches!(it.state, State::Visible | State::Invisible);
         let found = records
@@ -162,7 +165,7 @@ impl Leader<'_> {
         let mut uuids = BTreeSet::from([database.uuid]);
         loop {
             let records = self
-                .ask_cells(&Question::Relatives(uuids.clone()), deadline)
+                .ask_cells(&ErasureRequest::Relatives(uuids.clone()), deadline)
                 .await?;
             let family = Family::new(database.clone(), records);
             if family.all().is_subset(&uuids) {
@@ -175,24 +178,27 @@ impl Leader<'_> {
     /// Asks every cell, and fails unless all answer.
     async fn ask_cells(
         &self,
-        question: &Question,
+        message: &ErasureRequest,
         deadline: Deadline,
     ) -> Result<Vec<Record>, Failure> {
         if deadline.has_passed() {
             return Err(crate::failures::timed_out(deadline.limit));
         }
-        let answers = self.ask_other_cells::<Vec<Record>>(CELL_PATH, question, deadline);
+        let answers = self.ask_other_cells::<Vec<Record>>(CELL_PATH, message, deadline);
         let mut records = answers.await?.concat();
-        records.extend(self.answer_erasure(question).await?);
+        records.extend(self.answer_erasure(message).await?);
         Ok(records)
     }
 
     /// Handles an erasure request in this cell.
-    pub(crate) async fn answer_erasure(&self, question: &Question) -> Result<Vec<Record>, Failure> {
-        match question {
-            Question::Find(name_or_id) => return self.records_named(name_or_id).await,
-            Question::Relatives(uuids) => return self.records_about(uuids).await,
-            Question::Delete(uuids) => {
+    pub(crate) async fn answer_erasure(
+        &self,
+        message: &ErasureRequest,
+    ) -> Result<Vec<Record>, Failure> {
+        match message {
+            ErasureRequest::Find(name_or_id) => return self.records_named(name_or_id).await,
+            ErasureRequest::Relatives(uuids) => return self.records_about(uuids).await,
+            ErasureRequest::Delete(uuids) => {
                 for uuid in uuids {
                     match self.delete(*uuid, None).await {
                         // The database is in another cell, or has just moved to one.
@@ -201,7 +207,7 @@ impl Leader<'_> {
                     }
                 }
             }
-            Question::Mark(databases) => {
+            ErasureRequest::Mark(databases) => {
                 let uuids = BTreeSet::from_iter(databases.iter().map(|it| it.uuid));
                 let mut records = self.records_about(&uuids).await?;
                 records.retain(|it| uuids.contains(&it.uuid));

@@ -191,7 +191,7 @@ impl Leader<'_> {
     pub(crate) async fn ask_other_cells<A: DeserializeOwned>(
         &self,
         path: &str,
-        question: &(impl Serialize + Sync),
+        message: &(impl Serialize + Sync),
         deadline: Deadline,
     ) -> Result<Vec<A>, Failure> {
         let directory = &self.catalogue.directory;
@@ -200,7 +200,7 @@ impl Leader<'_> {
         let others = Vec::from_iter(others.filter(|cell| *cell != directory.own()));
         let soon = Deadline::after(deadline.remaining() / 4 * 3);
         let ask = |cell| async move {
-            let answer = directory.call(cell, path, question, soon).await;
+            let answer = directory.call(cell, path, message, soon).await;
             answer.map_err(|failure| match failure.kind == FailureKind::BadRequest {
                 true => failure,
                 false => Failure::unavailable(format!(

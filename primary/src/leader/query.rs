@@ -45,7 +45,7 @@ impl Leader<'_> {
             None => Err(Failure::no_database(uuid)),
         };
         check_owned(&catalogue)?;
-        self.context.floods.note_request(database);
+        self.context.burst_pacer.note_request(database);
         let handle = match self.databases.get(database) {
             Some(handle) => handle.named(Some(uuid))?,
             None => {

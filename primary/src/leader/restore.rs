@@ -19,7 +19,7 @@ use super::Leader;
 use crate::failures::{read_failure, within};
 use crate::history::present_position;
 use crate::pipeline::{DatabaseHandle, WriteResult};
-use crate::standstill::{for_commit, one_step, while_moving};
+use crate::stall_timeout::{commit_deadline, step_deadline, unless_stalled};
 
 impl Leader<'_> {
     /// The bookmark of the state at a moment.
@@ -60,7 +60,7 @@ impl Leader<'_> {
         let state = self.history.open(&handle, &found, deadline).await?;
         // Dropping this future drops the progress counter, which cancels the SQL thread's work.
         let progress = Arc::new(AtomicU64::new(0));
-        let advance = counter(&progress);
+        let advance = progress_callback(&progress);
         let output = Box::new(move |piece| advance() && output(piece));
         let exported = self.context.on_sql_thread(move || {
             let _permit = permit;
@@ -69,7 +69,7 @@ impl Leader<'_> {
         });
         let failure =
             |error| export_failure(error, |error| read_failure(error, uuid, deadline.limit));
-        let exported = while_moving(deadline, || progress.load(Ordering::Relaxed), exported);
+        let exported = unless_stalled(deadline, || progress.load(Ordering::Relaxed), exported);
         exported.await??.map_err(failure)?;
         let bookmark = found.bookmark(catalogue.bookmark_key());
         Ok(Exported { bookmark })
@@ -129,7 +129,7 @@ impl Leader<'_> {
             present: Bookmark::issue_local(key, database, present),
             differences,
         };
-        within(one_step(deadline), handle.caught_up()).await??;
+        within(step_deadline(deadline), handle.caught_up()).await??;
         if present_position(&handle)? == position {
             return Ok(preview((position, Vec::new())));
         }
@@ -137,7 +137,7 @@ impl Leader<'_> {
         let state = self.history.open(&handle, &found, deadline).await?;
         // Dropping this future drops the progress counter, which cancels the SQL thread's work.
         let progress = Arc::new(AtomicU64::new(0));
-        let advance = counter(&progress);
+        let advance = progress_callback(&progress);
         let compared = self.context.on_sql_thread(move || {
             let _permit = permit;
             let is_wanted = || advance() && !handle.is_closing();
@@ -149,7 +149,7 @@ impl Leader<'_> {
                 CompareError::Decode(_) => Failure::internal(error.to_string()),
             })
         });
-        let compared = while_moving(deadline, || progress.load(Ordering::Relaxed), compared);
+        let compared = unless_stalled(deadline, || progress.load(Ordering::Relaxed), compared);
         compared.await??.map(preview)
     }
 
@@ -175,7 +175,7 @@ impl Leader<'_> {
             bookmark: name(now),
             previous,
         };
-        within(one_step(deadline), handle.caught_up()).await??;
+        within(step_deadline(deadline), handle.caught_up()).await??;
         self.check_not_written_before(&handle, call.request).await?;
         // A restore that changes no page is not in the request table. Record it in the catalogue, or a retry could undo later writes.
         let unchanged = async |present| {
@@ -201,7 +201,7 @@ impl Leader<'_> {
         }
         // The writer compares the page hashes with its newest state, so writes that arrive meanwhile are undone too.
         let state = within(deadline, self.history.pages(&handle, &found, deadline)).await??;
-        let deadline = for_commit(deadline, state.fetched_count());
+        let deadline = commit_deadline(deadline, state.fetched_count());
         let previous = move |position| name(position).text().to_vec();
         let written = handle.restore(
             state,
@@ -231,7 +231,7 @@ impl Leader<'_> {
         moment: impl Into<Option<Moment>>,
         deadline: Deadline,
     ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>, FoundState), Failure> {
-        let deadline = one_step(deadline);
+        let deadline = step_deadline(deadline);
         let found = async {
             let (catalogue, handle) = self.open(uuid, deadline).await?;
             let search = &mut Search::new(&*self.history, deadline);
@@ -250,7 +250,7 @@ impl Leader<'_> {
 }
 
 /// Returns a progress callback that increments `progress`, and returns false once the caller has dropped that counter.
-fn counter(progress: &Arc<AtomicU64>) -> impl Fn() -> bool + use<> {
+fn progress_callback(progress: &Arc<AtomicU64>) -> impl Fn() -> bool + use<> {
     let progress = Arc::downgrade(progress);
     move || {
         let count = progress.upgrade();

@@ -22,7 +22,7 @@ use super::Leader;
 use super::create::{Reservation, logged_bytes, not_created};
 use crate::failures::{timed_out, within};
 use crate::sabotage;
-use crate::standstill::one_step;
+use crate::stall_timeout::step_deadline;
 
 /// A template, and the cell that has it.
 struct Template {
@@ -31,12 +31,12 @@ struct Template {
 }
 
 /// A lock on a database name. Other requests to create that name wait, instead of making duplicate copies.
-struct Turn<'a> {
+struct NameLock<'a> {
     names: &'a Mutex<HashSet<String>>,
     name: &'a str,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for NameLock<'_> {
     fn drop(&mut self) {
         self.names.lock().remove(self.name);
     }
@@ -49,14 +49,14 @@ impl Leader<'_> {
         call: Call,
     ) -> Result<DatabaseInfo, Failure> {
         let (deadline, request) = (Deadline::of(&call), call.request);
-        let _turn = self.take_turn(&from.name, one_step(deadline)).await?;
+        let _turn = self.lock_name(&from.name, step_deadline(deadline)).await?;
         let before = self.created_before(&from.name, request);
-        if let Some(created) = within(one_step(deadline), before).await?? {
+        if let Some(created) = within(step_deadline(deadline), before).await?? {
             return Ok(created);
         }
         let ((), template) = tokio::try_join!(
             self.check_not_deleted(&from),
-            self.find_template(&from.template, one_step(deadline))
+            self.find_template(&from.template, step_deadline(deadline))
         )?;
         if template.entry.attributes.restrictions.access == DatabaseAccess::None
             && !call.rights.has(Right::Administer)
@@ -91,17 +91,17 @@ impl Leader<'_> {
             .await
     }
 
-    async fn take_turn<'t>(
+    async fn lock_name<'t>(
         &'t self,
         name: &'t str,
         deadline: Deadline,
-    ) -> Result<Turn<'t>, Failure> {
+    ) -> Result<NameLock<'t>, Failure> {
         let names = &self.copying_names;
         let has_turn = poll_until(deadline.remaining(), || {
             names.lock().insert(name.to_owned())
         });
         match has_turn.await {
-            true => Ok(Turn { names, name }),
+            true => Ok(NameLock { names, name }),
             false => Err(timed_out(deadline.limit)),
         }
     }
@@ -144,7 +144,7 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Option<(Origin, PastPages)>, Failure> {
         let read = async {
-            let search = Search::new(&*self.history, one_step(deadline));
+            let search = Search::new(&*self.history, step_deadline(deadline));
             let found = search.newest(*cell, entry.uuid).await?;
             let (database, position) = (found.stay.id, found.position);
             if position.seq == Seq::ZERO {

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use tidemark_catalogue::Catalogue;
-use tidemark_catalogue::settings::{FORMER, Former, ORIGIN, remove_setting, set_setting};
+use tidemark_catalogue::settings::{FORMER, FormerIdentity, ORIGIN, remove_setting, set_setting};
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::DatabaseInfo;
@@ -16,10 +16,10 @@ use tidemark_protocol::{Call, DatabaseId, Failure, RequestId, Statement};
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
 use crate::failures::within;
-use crate::standstill::one_step;
+use crate::stall_timeout::step_deadline;
 
 /// The most expired records of former UUIDs that one undeletion removes.
-const FORGOTTEN_MAX: usize = 100;
+const PRUNED_MAX: usize = 100;
 
 impl Leader<'_> {
     pub(crate) async fn undelete(
@@ -30,8 +30,8 @@ impl Leader<'_> {
     ) -> Result<DatabaseInfo, Failure> {
         let deadline = Deadline::of(&call);
         let plan = self.plan_undelete(uuid, name, call.request);
-        let plan = within(one_step(deadline), plan).await??;
-        self.carry_out(plan, deadline).await
+        let plan = within(step_deadline(deadline), plan).await??;
+        self.execute_plan(plan, deadline).await
     }
 
     async fn plan_undelete(
@@ -65,12 +65,12 @@ impl Leader<'_> {
                 return Err(Failure::bad_request(text));
             }
         };
-        let former = Former {
+        let former = FormerIdentity {
             id: database,
             created_at: entry.created_at,
             undeleted_ms: self.now_ms(),
         };
-        let mut settings = self.forget_former(&catalogue);
+        let mut settings = self.prune_former(&catalogue);
         // Without its origin, a branch would look empty for the time before its first transaction.
         let origin = deleted.origin;
         settings.extend(origin.map(|origin| set_setting(ORIGIN, database, origin)));
@@ -108,11 +108,11 @@ impl Leader<'_> {
     }
 
     /// The statements that remove the records of former UUIDs whose history has expired.
-    fn forget_former(&self, catalogue: &Catalogue) -> Vec<Statement> {
+    fn prune_former(&self, catalogue: &Catalogue) -> Vec<Statement> {
         let horizon_ms = self.history.records_horizon_ms();
         let all = catalogue.undeleted();
         let old = all.filter(|(_, former)| former.undeleted_ms < horizon_ms);
-        let removals = old.take(FORGOTTEN_MAX).flat_map(|(database, former)| {
+        let removals = old.take(PRUNED_MAX).flat_map(|(database, former)| {
             [
                 remove_setting(FORMER, database),
                 remove_setting(ORIGIN, former.id),
@@ -136,12 +136,12 @@ mod tests {
 
     use super::*;
     use crate::calls::Operations;
-    use crate::testing::{TABLE, Ticking, database, serving_after, start_by, write};
+    use crate::testing::{TABLE, TickingClock, database, serving_after, start_with_clock, write};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn history_that_lacks_the_last_write_is_not_undeleted() {
         let home = TempDir::new().unwrap();
-        let primary = start_by(home.path(), Arc::new(Ticking::default())).await;
+        let primary = start_with_clock(home.path(), Arc::new(TickingClock::default())).await;
         let handle = database(&primary).await;
         let (database, term) = (handle.id(), serving_after(&primary, Term(0)).await);
         let archive = primary.history.archive().unwrap();
@@ -171,7 +171,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn second_undeletion_warns_if_the_first_one_has_vanished() {
         let home = TempDir::new().unwrap();
-        let primary = start_by(home.path(), Arc::new(Ticking::default())).await;
+        let primary = start_with_clock(home.path(), Arc::new(TickingClock::default())).await;
         let handle = database(&primary).await;
         let term = serving_after(&primary, Term(0)).await;
         write(&handle, TABLE, term).await.unwrap();
@@ -195,7 +195,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn unwritten_database_comes_back_with_a_warning_if_it_did_not_end_here() {
         let home = TempDir::new().unwrap();
-        let primary = start_by(home.path(), Arc::new(Ticking::default())).await;
+        let primary = start_with_clock(home.path(), Arc::new(TickingClock::default())).await;
         let uuid = database(&primary).await.uuid();
         let term = serving_after(&primary, Term(0)).await;
         let commit = async |statements| {
@@ -228,8 +228,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn former_uuid_is_forgotten_once_its_history_is_too_old() {
         let home = TempDir::new().unwrap();
-        let clock = Arc::new(Ticking::default());
-        let primary = start_by(home.path(), Arc::clone(&clock)).await;
+        let clock = Arc::new(TickingClock::default());
+        let primary = start_with_clock(home.path(), Arc::clone(&clock)).await;
         let handle = database(&primary).await;
         let term = serving_after(&primary, Term(0)).await;
         write(&handle, TABLE, term).await.unwrap();

@@ -19,7 +19,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 /// After this long without quorum contact, the leader's lease is about to end. Without a lease it proposes nothing.
 const LEASE_ENDS_AFTER: Duration = Duration::from_millis(450);
 /// After this long without quorum contact, another node may be elected: the lease plus the shortest election timeout.
-const ALONE_AFTER: Duration = Duration::from_millis(900);
+const STALE_AFTER: Duration = Duration::from_millis(900);
 /// After this long without quorum contact, a new leader should be serving. Allows for one extra election round.
 const ELECTED_AFTER: Duration = Duration::from_secs(2);
 
@@ -83,7 +83,7 @@ impl QuorumContact {
 
     /// Whether the contact is so recent that no other node can have been elected.
     pub(crate) fn is_fresh(&self) -> bool {
-        sabotage::ignores_lease() || self.silence() < ALONE_AFTER * timeouts_factor()
+        sabotage::ignores_lease() || self.silence() < STALE_AFTER * timeouts_factor()
     }
 
     /// Whether the contact is so recent that a leader's lease will last a little longer.

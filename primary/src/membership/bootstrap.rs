@@ -23,7 +23,7 @@ use crate::error::MembershipError;
 /// The interval between two rounds of polling the other voters.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 /// Log messages about missing voters repeat after this many rounds.
-const ROUNDS_SILENT: u32 = 120;
+const LOG_EVERY_ROUNDS: u32 = 120;
 
 /// This node, as the others should see it.
 struct ThisNode<'a> {
@@ -70,7 +70,7 @@ impl Membership {
             let missing: Vec<_> = others
                 .filter(|node| *node != here.node && !answers.contains_key(node))
                 .collect();
-            if missing != waited_for || round.is_multiple_of(ROUNDS_SILENT) {
+            if missing != waited_for || round.is_multiple_of(LOG_EVERY_ROUNDS) {
                 let names = missing.iter().map(ToString::to_string);
                 let missing = names.collect::<Vec<_>>().join(" ");
                 tracing::info!(%missing, "the cell has yet to begin: all first voters are needed once");
@@ -101,18 +101,18 @@ impl Membership {
     ) -> BTreeMap<NodeId, CellIntroduction> {
         let others = voters.iter().filter(|voter| voter.node != self.config.node);
         let asked = others.map(async |voter| {
-            let url = self.peers.way(voter.node, &voter.url);
+            let url = self.peers.url_of(voter.node, &voter.url);
             match self.peers.introduction(url).await {
                 Ok(answer) if answer.node == voter.node => Some((voter.node, answer)),
                 Ok(answer) => {
-                    if round.is_multiple_of(ROUNDS_SILENT) {
+                    if round.is_multiple_of(LOG_EVERY_ROUNDS) {
                         let (expected, got) = (voter.node, answer.node);
                         tracing::warn!(url, %expected, %got, "another node answers for a voter");
                     }
                     None
                 }
                 Err(error) => {
-                    if error.stranger() && round.is_multiple_of(ROUNDS_SILENT) {
+                    if error.is_unauthenticated() && round.is_multiple_of(LOG_EVERY_ROUNDS) {
                         tracing::warn!(%error, "a voter does not let this node in");
                     }
                     None

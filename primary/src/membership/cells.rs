@@ -123,9 +123,9 @@ impl OwnCell for Membership {
 
     fn backup(&self) -> Option<bool> {
         let members = self.consensus.members().members;
-        let said = Vec::from_iter(members.iter().map(|it| self.has_backup(it.node)));
-        let is_known = said.contains(&Some(true)) || !said.contains(&None);
-        is_known.then(|| said.contains(&Some(true)))
+        let reported = Vec::from_iter(members.iter().map(|it| self.has_backup(it.node)));
+        let is_known = reported.contains(&Some(true)) || !reported.contains(&None);
+        is_known.then(|| reported.contains(&Some(true)))
     }
 
     async fn begin_cells(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure> {

@@ -29,7 +29,7 @@ const LAG_MAX: u64 = 2048;
 /// A member that is silent for this long counts as down. It is several heartbeats, and longer than an election.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// How long a membership change waits for the previous one to end.
-const TURN_WAIT: Duration = Duration::from_secs(5);
+const LOCK_WAIT: Duration = Duration::from_secs(5);
 /// Timeout for one membership change.
 const CHANGE_WAIT: Duration = Duration::from_secs(8);
 /// Timeout for a leadership transfer.
@@ -48,8 +48,8 @@ impl Membership {
         }
         if request.region.is_none() {
             let peers = &self.peers;
-            let way = peers.way(request.node, &request.url);
-            request.region = peers.signed_region(request.node, way).await;
+            let way = peers.url_of(request.node, &request.url);
+            request.region = peers.region_from_header(request.node, way).await;
         }
         match self.cell_member(request.node) {
             Some(member) => {
@@ -219,9 +219,9 @@ impl Membership {
     }
 
     pub(super) async fn lock_changes(&self) -> Result<MutexGuard<'_, ()>, CellRefusal> {
-        let locked = timeout(TURN_WAIT, self.change.lock()).await;
+        let locked = timeout(LOCK_WAIT, self.change.lock()).await;
         locked.map_err(|_| {
-            let text = format!("another change of the members took longer than {TURN_WAIT:?}");
+            let text = format!("another change of the members took longer than {LOCK_WAIT:?}");
             CellRefusal::new(CellRefusalCode::Changing, text)
         })
     }

@@ -49,7 +49,7 @@ impl Membership {
     }
 
     /// Fetches the cell's time from a member, before this node joins and records the start time of its history.
-    pub(super) async fn learn_time_from(&self, url: &str) {
+    pub(super) async fn sync_clock_with(&self, url: &str) {
         let asked_ms = self.clock.monotonic_ms();
         if let Ok(answer) = self.peers.introduction(url).await {
             self.compare_clocks(asked_ms, &[(answer, self.clock.monotonic_ms())]);

@@ -10,7 +10,7 @@ use crate::leader_tracker::timeouts_factor;
 use crate::pipeline::DiskRoom;
 
 /// How often this node checks its free disk space.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How long disk space must favour another voter before a handover. A leader's own work fills its disk briefly, and would do the same
 /// to its successor. Writes wait during a handover, so this is also the pause after one that has failed.
 const HANDOVER_WAIT: Duration = Duration::from_secs(10);
@@ -23,16 +23,16 @@ impl Membership {
     pub(super) async fn watch_disks(self: Arc<Self>) {
         let context = &self.databases.context;
         let room = &context.disk_room;
-        let (mut wanted, mut looked) = (room.probes_wanted.subscribe(), Instant::now());
-        let (factor, mut fit_at) = (timeouts_factor(), looked);
+        let (mut wanted, mut checked) = (room.probes_wanted.subscribe(), Instant::now());
+        let (factor, mut fit_at) = (timeouts_factor(), checked);
         loop {
-            if timeout(LOOK_EVERY, wanted.changed()).await.is_ok() {
+            if timeout(CHECK_EVERY, wanted.changed()).await.is_ok() {
                 let wish = *wanted.borrow_and_update();
                 self.probe_members().await;
                 room.probes_done.send_replace(wish);
                 sleep(PROBE_PAUSE).await;
             }
-            if looked.elapsed() < LOOK_EVERY {
+            if checked.elapsed() < CHECK_EVERY {
                 continue;
             }
             let own = self.consensus.disk_space();
@@ -59,7 +59,7 @@ impl Membership {
                 }
                 None => fit_at = Instant::now(),
             }
-            looked = Instant::now();
+            checked = Instant::now();
         }
     }
 }

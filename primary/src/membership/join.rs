@@ -18,7 +18,7 @@ use crate::error::MembershipError;
 /// The interval between two join requests.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// The reason for waiting is logged again after this many join requests.
-const ASKS_SILENT: u32 = 60;
+const LOG_EVERY_TRIES: u32 = 60;
 
 impl Membership {
     /// Joins the cell, and returns once this node is a voter.
@@ -26,7 +26,7 @@ impl Membership {
         if self.votes() {
             return Ok(());
         }
-        self.learn_time_from(&join.url).await;
+        self.sync_clock_with(&join.url).await;
         let request = JoinRequest {
             node: self.config.node,
             incarnation: self.config.incarnation,
@@ -61,7 +61,7 @@ impl Membership {
                     });
                 }
                 Err(error) => {
-                    if ask.is_multiple_of(ASKS_SILENT) {
+                    if ask.is_multiple_of(LOG_EVERY_TRIES) {
                         tracing::info!(%error, "the cell does not take this node in yet");
                     }
                     let leader = match error {

@@ -50,7 +50,7 @@ impl Membership {
                 Some(_) => Some(self.location()),
                 None => self.location_of_leader(&answers),
             };
-            if let Some(Err(moved)) = of_leader.map(|known| self.check_move(&known)) {
+            if let Some(Err(moved)) = of_leader.map(|known| self.check_region(&known)) {
                 return self.fail(moved);
             }
             if let Some(term) = serving {
@@ -189,7 +189,7 @@ impl Membership {
     }
 
     /// Refuses to start in a new region where some databases of the cell must not be.
-    pub(super) async fn check_move_at_start(&self) -> Result<(), MembershipError> {
+    pub(super) async fn check_region_at_start(&self) -> Result<(), MembershipError> {
         if let Err(error) = self.refresh_for_check().await {
             // A damaged catalogue is repaired later. Until then the region is checked against the leader's catalogue.
             tracing::debug!(%error, "the catalogue does not say where this node was");
@@ -202,13 +202,13 @@ impl Membership {
         }
         let answers = self.probe_members().await;
         if let Some(of_leader) = self.location_of_leader(&answers) {
-            return self.check_move(&of_leader);
+            return self.check_region(&of_leader);
         }
         let others = answers.into_iter().filter_map(|answer| answer.location);
         known
             .jurisdictions
             .extend(others.flat_map(|other| other.jurisdictions));
-        self.check_move(&known)
+        self.check_region(&known)
     }
 
     fn location_of_leader(&self, answers: &[CellIntroduction]) -> Option<CellLocation> {
@@ -218,7 +218,7 @@ impl Membership {
     }
 
     /// Fails if this node's region differs from the one recorded in `known`, and is outside one of its jurisdictions.
-    fn check_move(&self, known: &CellLocation) -> Result<(), MembershipError> {
+    fn check_region(&self, known: &CellLocation) -> Result<(), MembershipError> {
         let region = &self.config.region;
         let recorded = known.recorded.get(&self.config.incarnation);
         let outside = self.config.regions.outside(region, &known.jurisdictions);

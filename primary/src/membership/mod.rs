@@ -126,7 +126,7 @@ impl Membership {
                 self.consensus.initialize(vec![this]).await?;
             }
         }
-        let moved = self.check_move_at_start().await;
+        let moved = self.check_region_at_start().await;
         moved.map_err(|error| PrimaryError::Members(Arc::new(error)))?;
         self.check_home()?;
         let this = || Arc::clone(self);

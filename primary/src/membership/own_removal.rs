@@ -16,7 +16,7 @@ use crate::error::MembershipError;
 /// The time between two checks of this node's own log.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// While its own log lists it as a member, the node queries the leader once per this many checks: every 10 s.
-const CHECKS_PER_QUESTION: u32 = 5;
+const CHECKS_PER_QUERY: u32 = 5;
 
 impl Membership {
     /// Runs until this node is no longer a member.
@@ -30,7 +30,7 @@ impl Membership {
             }
             let members = self.consensus.members().members;
             let listed = members.iter().any(|member| member.node == self.config.node);
-            if listed && !check.is_multiple_of(CHECKS_PER_QUESTION) {
+            if listed && !check.is_multiple_of(CHECKS_PER_QUERY) {
                 continue;
             }
             if let Err(error) = self.ask_whether_listed().await {
@@ -72,7 +72,8 @@ impl Membership {
         let mut others = self.consensus.members().members;
         others.retain(|member| member.node != self.config.node);
         others.sort_by_key(|member| Some(member.node) != leader);
-        let url = |member: &MemberStatus| self.peers.way(member.node, &member.address).to_owned();
+        let url =
+            |member: &MemberStatus| self.peers.url_of(member.node, &member.address).to_owned();
         others.iter().map(url).collect()
     }
 }

@@ -31,7 +31,7 @@ const ANSWER_BYTES_MAX: usize = 256 << 10;
 pub(super) struct Peers {
     client: PeerClient,
     /// The client with pooled connections, which it shares with Raft's vote requests.
-    kept: PeerClient,
+    pooled: PeerClient,
     via: HashMap<NodeId, String>,
 }
 
@@ -54,16 +54,20 @@ impl Peers {
     pub(super) fn new(
         config: &PrimaryConfig,
         connector: &Arc<dyn Connector>,
-        kept: PeerClient,
+        pooled: PeerClient,
     ) -> Self {
         // Pool no connections: this client is rarely used, so the peer would have closed most of them.
         let client = PeerClient::new(&config.cluster_secret, connector, 0);
         let via = config.via.clone();
-        Self { client, kept, via }
+        Self {
+            client,
+            pooled,
+            via,
+        }
     }
 
     /// Returns the URL by which this node reaches `node`: its `via` override, or else `url`.
-    pub(super) fn way<'a>(&'a self, node: NodeId, url: &'a str) -> &'a str {
+    pub(super) fn url_of<'a>(&'a self, node: NodeId, url: &'a str) -> &'a str {
         self.via.get(&node).map_or(url, String::as_str)
     }
 
@@ -73,16 +77,16 @@ impl Peers {
     }
 
     /// Like [`Peers::introduction`], on a connection that stays open.
-    pub(super) async fn introduction_again(
+    pub(super) async fn introduction_pooled(
         &self,
         url: &str,
     ) -> Result<CellIntroduction, PeerError> {
-        call(url, self.kept.get(url, CELL_PATH), INTRODUCTION_WAIT).await
+        call(url, self.pooled.get(url, CELL_PATH), INTRODUCTION_WAIT).await
     }
 
     /// Fetches the region of a node that runs 0.1.0, which reports it only in the `SERVED_BY` response header.
-    pub(super) async fn signed_region(&self, node: NodeId, url: &str) -> Option<Region> {
-        let request = self.kept.get(url, READY_PATH);
+    pub(super) async fn region_from_header(&self, node: NodeId, url: &str) -> Option<Region> {
+        let request = self.pooled.get(url, READY_PATH);
         let answer = request.exchange(INTRODUCTION_WAIT, ANSWER_BYTES_MAX);
         let answer = answer.await.ok()?;
         let signature = answer.headers().get(SERVED_BY)?.to_str().ok()?;
@@ -128,7 +132,7 @@ async fn call<A: DeserializeOwned>(
 
 impl PeerError {
     /// Whether the other node does not accept this one as a node of its cluster.
-    pub(super) fn stranger(&self) -> bool {
+    pub(super) fn is_unauthenticated(&self) -> bool {
         matches!(self, Self::Refused { refusal, .. } if refusal.code == CellRefusalCode::Unauthenticated)
     }
 }

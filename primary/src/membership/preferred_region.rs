@@ -1,6 +1,6 @@
 //! Moves the leadership to the region that the operator wants: `--lead-in`.
 //!
-//! The leader hands over to a voter that is [preferred](is_wanted) and has kept up for some time. Under load a distant voter always
+//! The leader hands over to a voter that is [preferred](is_preferred) and has kept up for some time. Under load a distant voter always
 //! lacks the newest entries. So it keeps up if it answers, and has at each check what the leader had at the check before.
 //!
 //! The leadership never goes round in a circle, however the voters are configured: it goes only to a voter that prefers no other
@@ -42,7 +42,7 @@ impl Membership {
             if !is_back_at_once {
                 backoff.reset();
             }
-            let Some(to) = self.wanted_successor(term, backoff.pause()).await else {
+            let Some(to) = self.preferred_successor(term, backoff.pause()).await else {
                 continue;
             };
             tracing::info!(%to, "a voter in the region of lead-in has kept up");
@@ -61,7 +61,7 @@ impl Membership {
     }
 
     /// Waits until a voter in the preferred region has kept up for `wait`. Returns `None` if the term ends first.
-    async fn wanted_successor(&self, term: Term, wait: Duration) -> Option<NodeId> {
+    async fn preferred_successor(&self, term: Term, wait: Duration) -> Option<NodeId> {
         let mut kept_up_since = BTreeMap::new();
         loop {
             let had = self.consensus.metrics().appended.map(|index| index.0);
@@ -75,7 +75,7 @@ impl Membership {
                 .find(|member| member.node == self.config.node)?;
             let fit = members
                 .iter()
-                .filter(|member| is_wanted(leader, member) && keeps_up(member, had));
+                .filter(|member| is_preferred(leader, member) && keeps_up(member, had));
             let since = |node: NodeId| {
                 kept_up_since
                     .get(&node)
@@ -94,7 +94,7 @@ impl Membership {
 }
 
 /// Whether `voter` should lead instead of `leader`: the `lead_in` of one names the voter's region, and neither names another.
-fn is_wanted(leader: &CellMember, voter: &CellMember) -> bool {
+fn is_preferred(leader: &CellMember, voter: &CellMember) -> bool {
     let wishes = [&leader.lead_in, &voter.lead_in];
     voter.voter
         && voter.region != leader.region
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn leadership_goes_where_either_wants_it_unless_the_other_objects() {
-        let moves = |leader, other| is_wanted(&voter("WNAM", leader), &voter("ENAM", other));
+        let moves = |leader, other| is_preferred(&voter("WNAM", leader), &voter("ENAM", other));
         assert!(moves(Some("ENAM"), Some("ENAM")));
         assert!(moves(Some("ENAM"), None));
         assert!(moves(None, Some("ENAM")));
@@ -153,7 +153,7 @@ mod tests {
             .concat();
         let mut leaders = kinds.clone();
         for _ in 0..3 {
-            let is_next = |next: &&CellMember| leaders.iter().any(|now| is_wanted(now, next));
+            let is_next = |next: &&CellMember| leaders.iter().any(|now| is_preferred(now, next));
             leaders = kinds.iter().filter(is_next).cloned().collect();
         }
         assert!(leaders.is_empty(), "{leaders:?}");

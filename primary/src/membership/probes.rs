@@ -53,10 +53,10 @@ impl Membership {
 
     async fn probe(&self, member: &MemberStatus) -> Option<CellIntroduction> {
         let peers = &self.peers;
-        let way = peers.way(member.node, &member.address);
+        let way = peers.url_of(member.node, &member.address);
         let note_room = self.databases.context.disk_room.begin_probe(member.node);
         let asked = Instant::now();
-        let answer = peers.introduction_again(way).await.ok()?;
+        let answer = peers.introduction_pooled(way).await.ok()?;
         let round_trip = asked.elapsed();
         if (answer.node, answer.incarnation) != (member.node, member.incarnation) {
             return None;
@@ -65,7 +65,7 @@ impl Membership {
         let location = answer.location.as_ref();
         let region = match location {
             Some(location) => Some(location.region.clone()),
-            None => peers.signed_region(member.node, way).await,
+            None => peers.region_from_header(member.node, way).await,
         };
         let mut all = self.probed.lock();
         let report = all.entry(member.node).or_default();

@@ -13,9 +13,9 @@ use tidemark_replication::read::Readers;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
+use super::burst_pacer::BurstPacer;
 use super::departure::Departures;
-use super::disk_room::DiskRoom;
-use super::floods::Floods;
+use super::disk_space::DiskRoom;
 use super::interactive::OpenTransactions;
 use crate::config::PrimaryConfig;
 use crate::failures::shut_down;
@@ -42,7 +42,7 @@ pub(crate) struct PipelineContext {
     pub(crate) open: Arc<OpenTransactions>,
     pub(crate) departures: Departures,
     pub(crate) disk_room: DiskRoom,
-    pub(crate) floods: Floods,
+    pub(crate) burst_pacer: BurstPacer,
     pub(super) database_bytes_max: Option<u64>,
     /// A handle to the async runtime, for writers, which run on threads outside it.
     pub(super) runtime: Handle,
@@ -72,7 +72,7 @@ impl PipelineContext {
             open: Arc::default(),
             departures: Departures::default(),
             disk_room: DiskRoom::new(config.node, metrics.disk_refusals.clone()),
-            floods: Floods::default(),
+            burst_pacer: BurstPacer::default(),
             database_bytes_max: config.database_bytes_max,
             runtime: Handle::current(),
             metrics,

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_moves::{Held, Hold};
+use tidemark_moves::{HeldDatabase, Hold};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Term};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -26,7 +26,7 @@ use crate::sabotage;
 /// A deletion waits this long for the writes that have begun. A long statement must not hold it up.
 const LAST_WRITES_WAIT: Duration = Duration::from_secs(2);
 /// How often a deletion checks whether the writes in flight have ended.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// The databases whose writes are blocked because they have moved to another cell, may have moved, or are being deleted.
 #[derive(Debug, Default)]
@@ -46,12 +46,12 @@ struct Marks {
 
 /// Keeps writes to a database from beginning, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Deleting<'a> {
+pub(crate) struct DeletionGuard<'a> {
     departures: &'a Departures,
     database: LocalId,
 }
 
-impl Drop for Deleting<'_> {
+impl Drop for DeletionGuard<'_> {
     fn drop(&mut self) {
         self.departures.change(|marks| {
             let at = marks.deleting.iter().position(|it| *it == self.database);
@@ -63,14 +63,14 @@ impl Drop for Deleting<'_> {
 }
 
 impl Departures {
-    pub(crate) fn set_given(&self, given: BTreeSet<LocalId>) {
+    pub(crate) fn set_moved(&self, given: BTreeSet<LocalId>) {
         self.change(|marks| marks.given = given);
     }
 
     /// Blocks new writes until the guard is dropped. A deletion records the ids of the last writes, so none may follow them.
-    pub(crate) fn stop_for_deletion(&self, database: LocalId) -> Deleting<'_> {
+    pub(crate) fn stop_for_deletion(&self, database: LocalId) -> DeletionGuard<'_> {
         self.change(|marks| marks.deleting.push(database));
-        Deleting {
+        DeletionGuard {
             departures: self,
             database,
         }
@@ -122,7 +122,7 @@ pub(crate) struct HoldRequest {
     term: Term,
     granted: Option<oneshot::Sender<Result<State, Failure>>>,
     /// This channel closes when the hold is released.
-    wanted: oneshot::Sender<()>,
+    release: oneshot::Sender<()>,
 }
 
 /// The position at which a writer is held, and the hashes of its pages.
@@ -138,7 +138,7 @@ impl HoldRequest {
             // Ignore a failed send: the caller may have been cancelled.
             let _ = granted.send(held.map(|at| (at, writer.owner.page_hashes())));
         }
-        !self.wanted.is_closed()
+        !self.release.is_closed()
     }
 }
 
@@ -147,27 +147,30 @@ impl HoldRequest {
 pub(crate) struct WriterHold {
     handle: Arc<DatabaseHandle>,
     term: Term,
-    wanted: oneshot::Receiver<()>,
+    release: oneshot::Receiver<()>,
 }
 
 impl WriterHold {
     /// Takes the write lock for a move (step 1). It queues behind open transactions and imports. The caller sets the deadline.
-    pub(crate) async fn take(handle: Arc<DatabaseHandle>, term: Term) -> Result<Held, Failure> {
-        let ((granted, held), (sender, wanted)) = (oneshot::channel(), oneshot::channel());
+    pub(crate) async fn take(
+        handle: Arc<DatabaseHandle>,
+        term: Term,
+    ) -> Result<HeldDatabase, Failure> {
+        let ((granted, held), (sender, release)) = (oneshot::channel(), oneshot::channel());
         let request = HoldRequest {
             term,
             granted: Some(granted),
-            wanted: sender,
+            release: sender,
         };
         let job = move |writer: &mut Writer| writer.write_lock().hold_for_move(request);
         handle.post(move |writer| writer.write_lock().when_free(job));
         let hold = Box::new(Self {
             handle,
             term,
-            wanted,
+            release,
         });
         let (position, hashes) = held.await.map_err(|_| shut_down())??;
-        Ok(Held {
+        Ok(HeldDatabase {
             hold,
             position,
             hashes,
@@ -191,7 +194,7 @@ impl Hold for WriterHold {
 
 impl Drop for WriterHold {
     fn drop(&mut self) {
-        self.wanted.close();
+        self.release.close();
         // Post an empty job, because the writer re-checks its write lock after every job.
         self.handle.post(|_| {});
     }
@@ -209,7 +212,7 @@ impl DatabaseHandle {
                     move |writer: &mut Writer| _ = done.send(writer.propose_and_check_settled());
                 self.post(move |writer| writer.write_lock().when_free(job));
                 match answer.await {
-                    Ok(false) => sleep(LOOK_EVERY).await,
+                    Ok(false) => sleep(CHECK_EVERY).await,
                     answer => return answer.is_ok(),
                 }
             }

@@ -30,9 +30,9 @@ use tokio::time::Instant;
 use super::claim::Claim;
 use super::context::PipelineContext;
 use super::highest_proposed::HighestProposed;
+use super::in_flight_ids::InFlightIds;
 use super::interactive::ReadTransactions;
 use super::spans::Spans;
-use super::undecided::Undecided;
 use super::writer::{PendingWrite, Waiter, Writer};
 use crate::failures::{damaged, shut_down, unknown};
 use crate::metrics::Stage;
@@ -129,7 +129,7 @@ pub(crate) struct DatabaseHandle {
     pub(super) read_transactions: ReadTransactions,
     /// The results of recent writes by request id, for deduplicating retries. Only the writer changes it.
     requests: Arc<Mutex<RequestTable>>,
-    undecided: Undecided,
+    undecided: InFlightIds,
     /// The ids of the last writes to deleted databases that had this one's name.
     pub(crate) earlier_writes: tokio::sync::OnceCell<EarlierWrites>,
     writes_known: Mutex<HashSet<u64, RandomState>>,
@@ -344,7 +344,7 @@ impl DatabaseHandle {
             }
             Ok(Ok(result)) => {
                 if self.has_long_queue() {
-                    self.context.floods.wait_for_turn(&self.answer_turn).await;
+                    self.context.burst_pacer.pace(&self.answer_turn).await;
                 }
                 result
             }
@@ -467,7 +467,7 @@ impl DatabaseHandle {
     }
 
     /// Records the committed position, which the files may lack. No older copy may replace them.
-    pub(crate) fn lacks(&self, committed: Position) {
+    pub(crate) fn set_committed(&self, committed: Position) {
         *self.newest.lock() = Some(committed);
     }
 
@@ -572,9 +572,9 @@ impl DatabaseHandle {
     }
 
     /// Lets the writer write its dirty pages, if it has applied nothing since the last call.
-    pub(crate) fn write_if_quiet(&self) {
+    pub(crate) fn flush_if_idle(&self) {
         if self.database.has_dirty_pages() {
-            self.post(Writer::write_if_quiet);
+            self.post(Writer::flush_if_idle);
         }
     }
 
@@ -650,14 +650,14 @@ impl DatabaseHandle {
         self.strand.is_at_rest()
     }
 
-    /// Runs `question` on the writer, and returns its result.
+    /// Runs `callback` on the writer, and returns its result.
     pub(super) fn ask<A: Send + 'static>(
         &self,
-        question: impl FnOnce(&mut Writer) -> A + Send + 'static,
+        callback: impl FnOnce(&mut Writer) -> A + Send + 'static,
     ) -> oneshot::Receiver<A> {
         let (done, answer) = oneshot::channel();
         self.post(move |writer| {
-            let answer = question(writer);
+            let answer = callback(writer);
             // Ignore a failed send: the caller may have been cancelled.
             let _ = eager::scope(|| done.send(answer));
         });

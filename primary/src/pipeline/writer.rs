@@ -23,27 +23,27 @@ use tidemark_protocol::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use self::checkpoints::Checkpoints;
-use self::dirty_pages::Applies;
+use self::dirty_pages::ApplyCounter;
 use super::context::PipelineContext;
-use super::disk_room::DatabaseAdmission;
+use super::disk_space::DatabaseAdmission;
 use super::handle::{CommittedWrite, DatabaseHandle, WriteResult};
 use super::highest_proposed::HighestProposed;
+use super::in_flight_ids::{InFlightGuard, InFlightIds};
 use super::interactive::{LockState, WriteLock};
 use super::proposal_batch::ProposalBatch;
 use super::spans::Spans;
-use super::undecided::{Begun, Undecided};
 use crate::failures::{not_leading, storage_failure, timed_out, unknown};
 use crate::metrics::{DatabaseMeter, Stage};
 use crate::sabotage;
 
 /// The `result` array of a repeated request whose first answer was too long to keep.
-pub(crate) const NOT_KEPT: Bytes = Bytes::from_static(b"[]");
+pub(crate) const EMPTY_RESULTS: Bytes = Bytes::from_static(b"[]");
 /// If an execution was shorter than this, the next one is expected to be short too.
 const SHORT_MAX: Duration = Duration::from_micros(500);
 /// With up to this many writes in flight, the writer's thread sends the answers itself. More would delay the queue.
-const FEW_MAX: usize = 4;
+const INLINE_ANSWERS_MAX: usize = 4;
 /// The retry delay suggested to clients after a transient failure.
-const SOON: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A client that waits for the answer to a write.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub(crate) struct Waiter {
     /// The write's place in the queue. It is `None` if the client only asks how an earlier try ended.
     pub(super) _permit: Option<OwnedSemaphorePermit>,
     /// Lists the write's request id as in flight, from the time that the write begins.
-    pub(super) _begun: Option<Begun>,
+    pub(super) _begun: Option<InFlightGuard>,
 }
 
 impl Waiter {
@@ -117,10 +117,10 @@ pub(crate) struct Writer {
     /// Another copy replaces this one, whose files are no longer written.
     replaced: bool,
     checkpoints: Checkpoints,
-    applies: Applies,
+    applies: ApplyCounter,
     proposed: HighestProposed,
     pub(super) requests: Arc<parking_lot::Mutex<RequestTable>>,
-    pub(super) undecided: Undecided,
+    pub(super) undecided: InFlightIds,
     meter: DatabaseMeter,
     admission: Arc<DatabaseAdmission>,
     pub(super) context: Arc<PipelineContext>,
@@ -139,7 +139,7 @@ impl Writer {
         let batch = ProposalBatch::new(handle.clone(), Arc::clone(&context));
         let batch = Arc::new(Mutex::new(batch));
         let while_running = Arc::clone(&batch);
-        owner.set_pulse(move || lock(&while_running).propose_if_overdue());
+        owner.set_progress_hook(move || lock(&while_running).propose_if_overdue());
         let admission = Arc::new(DatabaseAdmission::new(Arc::clone(&context), database.id()));
         if !database.id().is_internal() {
             owner.set_admission(admission.clone());
@@ -156,10 +156,10 @@ impl Writer {
             deleted: false,
             replaced: false,
             checkpoints: Checkpoints::default(),
-            applies: Applies::default(),
+            applies: ApplyCounter::default(),
             proposed,
             requests,
-            undecided: Undecided::default(),
+            undecided: InFlightIds::default(),
             meter: context.metrics.meter(database.id()),
             database,
             context,
@@ -201,7 +201,7 @@ impl Writer {
 
     /// Returns the write, unless an earlier try of its request answers it.
     fn unless_repeated(&mut self, write: PendingWrite) -> Option<PendingWrite> {
-        let Some(waiter) = self.earlier_try(write.request, write.waiter) else {
+        let Some(waiter) = self.deduplicate(write.request, write.waiter) else {
             write.spans.repeated();
             return None;
         };
@@ -264,12 +264,12 @@ impl Writer {
     }
 
     /// Answers a retry with its first try's result, or attaches it to that try if in flight. Otherwise returns the waiter.
-    pub(super) fn earlier_try(
+    pub(super) fn deduplicate(
         &mut self,
         request: Option<RequestId>,
         waiter: Waiter,
     ) -> Option<Waiter> {
-        let Some(request) = request.filter(|_| !sabotage::forgets_requests()) else {
+        let Some(request) = request.filter(|_| !sabotage::skips_dedup()) else {
             return Some(waiter);
         };
         let Ok(committed) = self.committed(request) else {
@@ -277,7 +277,7 @@ impl Writer {
             return None;
         };
         if let Some(outcome) = committed {
-            let results = outcome.answer.unwrap_or(NOT_KEPT);
+            let results = outcome.answer.unwrap_or(EMPTY_RESULTS);
             waiter.send(Ok(WriteResult::of_retry(results, outcome.position)));
             return None;
         }
@@ -310,7 +310,7 @@ impl Writer {
             return Err(Failure::unavailable(
                 "a transaction before this one was refused; the database starts over in a moment",
             )
-            .retry_after(SOON));
+            .retry_after(RETRY_DELAY));
         }
         Ok(())
     }
@@ -360,7 +360,7 @@ impl Writer {
 
     /// Turns an error of the engine into the client's failure, and shuts the node down if the files have failed.
     pub(super) fn failure(&self, error: ExecuteError, limit: Duration) -> Failure {
-        self.end_if_failed();
+        self.exit_if_failed();
         execute_failure(error, self.uuid(), limit)
     }
 
@@ -387,7 +387,7 @@ impl Writer {
             repeated: false,
         });
         let mut waiters = vec![write.waiter];
-        if sabotage::opens_gate_early() {
+        if sabotage::answers_before_commit() {
             for waiter in waiters.drain(..) {
                 waiter.send(answer.clone());
             }
@@ -444,7 +444,7 @@ impl Writer {
     /// Runs whenever the writer yields its SQL thread.
     pub(crate) fn pause(&mut self) {
         self.propose_batch();
-        self.owner.disconnect_if_short();
+        self.owner.disconnect_if_low_memory();
     }
 
     /// Proposes what was executed, and returns whether no proposal is in flight.
@@ -517,7 +517,7 @@ impl Writer {
         }
         fail::fail_point!("primary::before_answer");
         handle.notify_readers();
-        if self.in_flight.len() <= FEW_MAX {
+        if self.in_flight.len() <= INLINE_ANSWERS_MAX {
             eager::scope(|| self.answer());
         } else {
             self.answer();
@@ -615,7 +615,8 @@ impl Writer {
 
     pub(crate) fn refused(&mut self, next: Position, why: &'static str) {
         self.drop_from(next, |_| {
-            Failure::unavailable(format!("the write did not happen: {why}")).retry_after(SOON)
+            Failure::unavailable(format!("the write did not happen: {why}"))
+                .retry_after(RETRY_DELAY)
         });
     }
 
@@ -689,14 +690,14 @@ impl Writer {
             Ok(()) => self.stalled = false,
             Err(error) => {
                 tracing::error!(database = %self.database.id(), %error, "discard failed");
-                self.end_if_failed();
+                self.exit_if_failed();
             }
         }
         self.note_overlay();
     }
 
     /// Shuts the node down after a storage failure: the database could neither apply commits nor let the log be purged.
-    pub(super) fn end_if_failed(&self) {
+    pub(super) fn exit_if_failed(&self) {
         if let Some(failure) = self.owner.failure() {
             let database = self.database.id();
             self.context.fail(format!("database {database}: {failure}"));
@@ -713,11 +714,11 @@ fn execute_failure(error: ExecuteError, database: DatabaseId, limit: Duration) -
         ExecuteError::Deadline => timed_out(limit),
         // The process is about to end. Another voter, or this one after a restart, can run the request.
         ExecuteError::Storage(error @ EngineError::Poisoned { .. }) => {
-            Failure::unavailable(storage_failure(&error, database).message).retry_after(SOON)
+            Failure::unavailable(storage_failure(&error, database).message).retry_after(RETRY_DELAY)
         }
         error @ ExecuteError::TooLarge { .. } => Failure::too_large(error.to_string()),
         error @ ExecuteError::Backlog { .. } => {
-            Failure::overloaded(error.to_string()).retry_after(SOON)
+            Failure::overloaded(error.to_string()).retry_after(RETRY_DELAY)
         }
         ExecuteError::Damaged { .. } | ExecuteError::Storage(EngineError::Damaged { .. }) => {
             Failure::new(

@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// The pause after a failed cleanup round.
 const FAILED_PAUSE: Duration = Duration::from_secs(10);
 /// Cleanup also repeats at this interval, because history that was being fetched from another voter may have arrived.
-const AGAIN_AFTER: Duration = Duration::from_secs(1800);
+const REPEAT_EVERY: Duration = Duration::from_secs(1800);
 
 impl Primary {
     /// Removes the data of erased databases after each erasure, until the node stops.
@@ -43,7 +43,7 @@ impl Primary {
                     // Not `wait_for`: the channel's guard must not be held while the catalogue is read. The voter keeps the sender alive.
                     _ = async { while newest() <= done && position.changed().await.is_ok() {} } => {}
                     () = self.remains_found.notified(), if done > 0 => {}
-                    () = sleep(AGAIN_AFTER), if done > 0 => {}
+                    () = sleep(REPEAT_EVERY), if done > 0 => {}
                 }
                 let number = newest();
                 match self.remove_up_to(number).await {
@@ -155,8 +155,11 @@ impl Primary {
 }
 
 /// Handles an erasure request from the home cell, if this node leads the addressed cell.
-pub(super) async fn answer_home(State(primary): State<Arc<Primary>>, request: Request) -> Response {
-    let work = |leader, question| async move { Leader::answer_erasure(&leader, &question).await };
+pub(super) async fn handle_erasure(
+    State(primary): State<Arc<Primary>>,
+    request: Request,
+) -> Response {
+    let work = |leader, message| async move { Leader::answer_erasure(&leader, &message).await };
     answer_as_leader(&primary, request, work).await
 }
 

@@ -28,7 +28,7 @@ use crate::failures::{read_failure, shut_down};
 use crate::pipeline::DatabaseHandle;
 
 /// How often a waiting read checks that there is still a leader to wait for.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// A follower's copy of a database, during one read.
 struct FollowerCopy<'a> {
@@ -163,7 +163,7 @@ impl LocalCopy for FollowerCopy<'_> {
                 self.handle.note_write(&request.statements);
                 return Declined::Forward(Why::Write);
             }
-            Some(ReadError::Sql(error)) if error.blames_the_file() => {
+            Some(ReadError::Sql(error)) if error.is_file_error() => {
                 return Declined::Forward(Why::Unreadable);
             }
             Some(error) => read_failure(error, request.database, request.time_max()),
@@ -219,7 +219,7 @@ impl FollowerCopy<'_> {
                 return Err(position);
             }
             // Ignore a timeout: the next iteration checks the deadline.
-            let _ = timeout_at(until.min(now + LOOK_AGAIN), advanced).await;
+            let _ = timeout_at(until.min(now + CHECK_EVERY), advanced).await;
         }
     }
 }

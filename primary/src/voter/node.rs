@@ -13,7 +13,7 @@ use tidemark_catalogue::{count_commits, moves};
 use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
 use tidemark_protocol::attributes::Restrictions;
-use tidemark_protocol::cluster::Counted;
+use tidemark_protocol::cluster::CommitScope;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, DeletedDatabase, FirstAnswer, ListDatabases,
@@ -52,7 +52,7 @@ impl Sql for Primary {
             return Ok(Executed::Answer(answer));
         }
         let forward = || self.tracker.forward().map(Executed::Forward);
-        let Some(leader) = self.leader_soon(Some(deadline)).await else {
+        let Some(leader) = self.await_leader(Some(deadline)).await else {
             return forward();
         };
         if let Freshness::At(past) = request.freshness {
@@ -75,7 +75,7 @@ impl Sql for Primary {
     async fn step(&self, step: Step) -> Result<StepResult, Failure> {
         self.resources.check_rejoined()?;
         let deadline = Deadline::of(&step.call);
-        match self.leader_soon(Some(deadline)).await {
+        match self.await_leader(Some(deadline)).await {
             Some(leader) => {
                 let result = leader.step(step, deadline).await?;
                 self.acknowledge(result).await
@@ -159,7 +159,7 @@ impl Lists for Primary {
         }
     }
 
-    async fn commits(&self, counted: Counted<'_>) -> u64 {
+    async fn commits(&self, counted: CommitScope<'_>) -> u64 {
         let feed = &self.context.feed;
         let seq = |database| Some(feed.newest(database)?.seq.0);
         count_commits(
@@ -303,7 +303,7 @@ impl Health for Primary {
 
 impl Primary {
     /// Returns the leader if this node serves, now or after a running election. Waits at most 3/4 of the remaining time.
-    async fn leader_soon(&self, deadline: Option<Deadline>) -> Option<Leader<'_>> {
+    async fn await_leader(&self, deadline: Option<Deadline>) -> Option<Leader<'_>> {
         let mut leader = self.resources.leader();
         if leader.is_none() {
             let limit = deadline.map_or(Duration::MAX, |deadline| deadline.remaining() / 4 * 3);
@@ -340,7 +340,7 @@ impl Primary {
         if !is_settled() {
             Box::pin(poll_until(contact.election_wait(), is_settled)).await;
         }
-        let leader = self.leader_soon(None).await;
+        let leader = self.await_leader(None).await;
         leader.ok_or_else(|| self.tracker.no_leader())
     }
 

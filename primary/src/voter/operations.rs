@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use tidemark_host::Deadline;
-use tidemark_protocol::node::{DatabaseReplicas, Performed, Verification};
+use tidemark_protocol::node::{DatabaseReplicas, OperationResult, Verification};
 use tidemark_protocol::{Admin, Call, DatabaseId, Failure, Operation};
 
 use super::Primary;
-use super::replicas::Question;
+use super::replicas::ReplicasRequest;
 use crate::failures::within;
 use crate::leader::pull_timed_out;
 
-type Work<'w> = Pin<Box<dyn Future<Output = Result<Performed, Failure>> + Send + 'w>>;
+type Work<'w> = Pin<Box<dyn Future<Output = Result<OperationResult, Failure>> + Send + 'w>>;
 
 #[async_trait]
 impl Admin for Primary {
-    async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure> {
+    async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure> {
         self.work(call, operation).await
     }
 }
@@ -103,12 +103,12 @@ impl Primary {
             Operation::ListReplicas => boxed(async move {
                 within(
                     deadline,
-                    self.ask_cells_of_replicas(Question::List, deadline),
+                    self.query_replica_lists(ReplicasRequest::List, deadline),
                 )
                 .await?
             }),
             Operation::ForgetReplica(node) => {
-                boxed(self.ask_cells_of_replicas(Question::Forget(node), deadline))
+                boxed(self.query_replica_lists(ReplicasRequest::Forget(node), deadline))
             }
             Operation::RemoveRemains(erasure) => {
                 boxed(async move { within(deadline, self.remains(&erasure)).await? })
@@ -156,7 +156,7 @@ impl Primary {
 }
 
 /// The futures of operations are large. With a box for each, no stack frame holds them all while one runs.
-fn boxed<'w, T: Into<Performed>>(
+fn boxed<'w, T: Into<OperationResult>>(
     work: impl Future<Output = Result<T, Failure>> + Send + 'w,
 ) -> Work<'w> {
     let work = Box::pin(work);

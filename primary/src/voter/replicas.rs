@@ -31,8 +31,8 @@ use super::routes::answer_as_leader;
 use crate::leader::Leader;
 use crate::replica_record::connections;
 
-/// The path at which a leader accepts a [`Question`] from another voter.
-pub(super) const QUESTION_PATH: &str = "/tidemark/v1/cell/replicas";
+/// The path at which a leader accepts a [`ReplicasRequest`] from another voter.
+pub(super) const REPLICAS_PATH: &str = "/tidemark/v1/cell/replicas";
 /// The most replicas in one transaction.
 const BATCH_MAX: usize = 64;
 /// The pause after a failed attempt to record replicas.
@@ -41,7 +41,7 @@ const FAILED_PAUSE: Duration = Duration::from_secs(2);
 /// A request to a leader about its cell's replica records. The response is the resulting list of records.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Question {
+pub(super) enum ReplicasRequest {
     List,
     Record(Vec<ReplicaRecord>),
     /// Removes the record of the replica with this id, unless it is connected.
@@ -78,8 +78,8 @@ impl Primary {
         match self.tracker.upstream() {
             Some(url) => {
                 let own = self.catalogue.directory.own();
-                let told = self.ask_voter(own, &url, Question::Record(replicas));
-                told.await.map(drop)
+                let sent = self.ask_voter(own, &url, ReplicasRequest::Record(replicas));
+                sent.await.map(drop)
             }
             None => Ok(record(&self.require_leader().await?, &replicas).await?),
         }
@@ -89,10 +89,10 @@ impl Primary {
         &self,
         cell: CellId,
         url: &str,
-        question: Question,
+        message: ReplicasRequest,
     ) -> Result<Vec<ReplicaRecord>, VoterError> {
-        let (directory, question) = (&self.catalogue.directory, Some(&question));
-        let asked = directory.call_voter(cell, url, QUESTION_PATH, question, DEADLINE_DEFAULT);
+        let (directory, message) = (&self.catalogue.directory, Some(&message));
+        let asked = directory.call_voter(cell, url, REPLICAS_PATH, message, DEADLINE_DEFAULT);
         asked.await
     }
 
@@ -106,7 +106,7 @@ impl Primary {
             .directory
             .leader(cell)
             .ok_or_else(no_leader)?;
-        let replicas = match self.ask_voter(cell, &url, Question::List).await {
+        let replicas = match self.ask_voter(cell, &url, ReplicasRequest::List).await {
             Ok(replicas) => replicas,
             Err(VoterError::UnknownRoute) => {
                 let cause = UnlistedCause::Upgraded;
@@ -123,16 +123,16 @@ impl Primary {
     }
 
     /// Sends a request about replicas from the home cell to every cell, and merges the lists. Fails unless all respond.
-    pub(super) async fn ask_cells_of_replicas(
+    pub(super) async fn query_replica_lists(
         &self,
-        question: Question,
+        message: ReplicasRequest,
         deadline: Deadline,
     ) -> Result<Vec<KnownReplica>, Failure> {
         let leader = self.confirmed_leader(deadline).await?;
         let mut lists = leader
-            .ask_other_cells(QUESTION_PATH, &question, deadline)
+            .ask_other_cells(REPLICAS_PATH, &message, deadline)
             .await?;
-        lists.push(self.answer(&leader, question).await?);
+        lists.push(self.answer(&leader, message).await?);
         let mut all = BTreeMap::new();
         for record in lists.into_iter().flatten() {
             record.add_to(&mut all);
@@ -146,7 +146,7 @@ impl Primary {
     async fn answer(
         &self,
         leader: &Leader<'_>,
-        question: Question,
+        message: ReplicasRequest,
     ) -> Result<Vec<ReplicaRecord>, Failure> {
         let position = *self.catalogue.catalogue_position().borrow();
         let epoch = position
@@ -159,13 +159,13 @@ impl Primary {
         let cell = self.catalogue.directory.own();
         let unlisted =
             ReplicaRecord::of_unlisted(Unlisted { cell, cause }, epoch, self.config.region.clone());
-        match question {
-            Question::List => {}
-            Question::Record(replicas) => record(leader, &replicas).await?,
-            Question::Forget(id) => {
+        match message {
+            ReplicasRequest::List => {}
+            ReplicasRequest::Record(replicas) => record(leader, &replicas).await?,
+            ReplicasRequest::Forget(id) => {
                 let node = NodeId::from_text(&id)
                     .ok_or_else(|| Failure::bad_request(format!("'{id}' is not a node's id")))?;
-                let _forgetting = self.arrivals.forgetting.write().await;
+                let _removal = self.arrivals.removal_lock.write().await;
                 if !connections(&self.context.feed, node).is_empty() {
                     let text =
                         format!("replica {id} is connected: stop it, and wait half a minute");
@@ -196,7 +196,7 @@ pub(super) async fn answer_voter(
     request: Request,
 ) -> Response {
     let primary = &*primary;
-    let work = |leader, question| async move { primary.answer(&leader, question).await };
+    let work = |leader, message| async move { primary.answer(&leader, message).await };
     answer_as_leader(primary, request, work).await
 }
 

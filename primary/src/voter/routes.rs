@@ -30,7 +30,7 @@ use crate::history::history_routes;
 use crate::leader::Leader;
 use crate::leader::erase::CELL_PATH;
 
-const QUESTION_BYTES_MAX: usize = 16 << 20;
+const REQUEST_BYTES_MAX: usize = 16 << 20;
 
 impl Primary {
     /// Returns the routes for replicas, other voters and `tidemark voters`.
@@ -54,8 +54,8 @@ impl Primary {
         let mut of_nodes = Router::new()
             .route(STREAM_PATH, get(stream))
             .route(&format!("{STREAM_PATH}{PATH_SUFFIX}"), get(ancestry))
-            .route(CELL_PATH, post(erasure::answer_home))
-            .route(replicas::QUESTION_PATH, post(replicas::answer_voter))
+            .route(CELL_PATH, post(erasure::handle_erasure))
+            .route(replicas::REPLICAS_PATH, post(replicas::answer_voter))
             .with_state(Arc::clone(self))
             .merge(self.history.rpc.routes())
             .merge(self.membership.node_routes())
@@ -87,9 +87,9 @@ where
     if primary.config.cluster_secret.admit(&head.headers).is_none() {
         return unauthorized();
     }
-    let meant = head.headers.get(headers::CELL);
-    let meant = meant.and_then(|it| it.to_str().ok()?.parse::<CellId>().ok());
-    if meant != Some(primary.catalogue.directory.own()) {
+    let addressed = head.headers.get(headers::CELL);
+    let addressed = addressed.and_then(|it| it.to_str().ok()?.parse::<CellId>().ok());
+    if addressed != Some(primary.catalogue.directory.own()) {
         return not_leader(None);
     }
     if primary.tracker.term().is_none() {
@@ -97,11 +97,11 @@ where
     }
     let deadline = Deadline::after(DEADLINE_DEFAULT);
     let answer = async move {
-        let body = within(deadline, to_bytes(body, QUESTION_BYTES_MAX)).await?;
+        let body = within(deadline, to_bytes(body, REQUEST_BYTES_MAX)).await?;
         let body = body.map_err(|error| Failure::unavailable(with_causes(&error)))?;
-        let question = serde_json::from_slice(&body);
-        let question = question.map_err(|error| Failure::unavailable(with_causes(&error)))?;
-        work(primary.confirmed_leader(deadline).await?, question).await
+        let message = serde_json::from_slice(&body);
+        let message = message.map_err(|error| Failure::unavailable(with_causes(&error)))?;
+        work(primary.confirmed_leader(deadline).await?, message).await
     };
     reply(answer.await)
 }

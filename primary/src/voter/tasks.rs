@@ -69,7 +69,7 @@ impl Primary {
             if committed.is_some() && self.consensus.metrics().applied >= committed {
                 self.caught_up.store(true, Ordering::Relaxed);
                 // Cache now whether all members can copy branches locally, so that branches bypass the log even if a member is down later.
-                self.consensus.all_read_copies().await;
+                self.consensus.all_support_copies().await;
                 return;
             }
         }

@@ -116,7 +116,7 @@ async fn followers_answer_sessions_and_hand_on_what_is_the_leaders() {
 }
 
 /// Runs `work` with a frozen clock. Returns `None` if it waits for a timer.
-async fn in_no_time<T: Send + 'static>(
+async fn with_frozen_clock<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     let (done, outcome) = tokio::sync::oneshot::channel();
@@ -135,7 +135,7 @@ async fn in_no_time<T: Send + 'static>(
 /// Asserts that the request fails as unavailable, without waiting for an election or its deadline.
 async fn refused_promptly(node: &Arc<Primary>, execute: Execute) -> Failure {
     let (node, request) = (Arc::clone(node), execute.clone());
-    let outcome = in_no_time(async move { node.execute(sent(request)).await }).await;
+    let outcome = with_frozen_clock(async move { node.execute(sent(request)).await }).await;
     let outcome = outcome.unwrap_or_else(|| panic!("it waits: {execute:?}"));
     let failure = outcome.unwrap_err();
     assert_eq!(
@@ -147,7 +147,7 @@ async fn refused_promptly(node: &Arc<Primary>, execute: Execute) -> Failure {
 }
 
 /// Kills all voters but `last`, and checks which requests it still answers.
-async fn check_the_last(cell: &Cell, db: DatabaseId, last: NodeId, bookmark: Bookmark) {
+async fn check_lone_voter(cell: &Cell, db: DatabaseId, last: NodeId, bookmark: Bookmark) {
     for (node, _) in cell.running() {
         if node != last {
             cell.kill(node);
@@ -218,7 +218,7 @@ async fn leader_that_lost_its_majority_answers_sessions_and_refuses_the_rest_pro
     }
     let bookmark = write(&cell, db, 2).await;
     let (leader, _) = cell.leader().await;
-    check_the_last(&cell, db, leader, bookmark).await;
+    check_lone_voter(&cell, db, leader, bookmark).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -250,7 +250,7 @@ async fn follower_that_lost_its_majority_answers_sessions_and_refuses_the_rest_p
     })
     .await;
     drop(follower);
-    check_the_last(&cell, db, last, bookmark).await;
+    check_lone_voter(&cell, db, last, bookmark).await;
 
     // A bookmark that the follower has not reached, and cannot reach without a leader.
     cell.kill(last);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::{
-    CreateDatabase, DatabaseInfo, Deleted, Performed, Restored, Verification,
+    CreateDatabase, DatabaseInfo, Deleted, OperationResult, Restored, Verification,
 };
 use tidemark_protocol::{
     Admin, Bookmark, Call, DatabaseId, Execute, Failure, Moment, Operation, RequestId, Rights,
@@ -27,7 +27,7 @@ pub(crate) fn sent(mut execute: Execute) -> Execute {
 
 #[async_trait]
 pub(crate) trait Operations: Admin {
-    async fn ask<T: TryFrom<Performed>>(
+    async fn ask<T: TryFrom<OperationResult>>(
         &self,
         operation: Operation,
         request: Option<RequestId>,
@@ -38,7 +38,7 @@ pub(crate) trait Operations: Admin {
         };
         self.perform(call, operation)
             .await
-            .map(Performed::into_result)
+            .map(OperationResult::into_result)
     }
 
     async fn create(

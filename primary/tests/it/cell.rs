@@ -83,7 +83,7 @@ async fn a_voter_tells_replicas_where_the_leader_is_and_listens_to_voters_alone(
     let (leader, _) = cell.leader().await;
     let (follower, primary) = cell.followers().await.swap_remove(0);
     eventually("the follower knows the leader", async || primary.upstream()).await;
-    tidemark_net::choose_cryptography();
+    tidemark_net::install_crypto_provider();
     let http = reqwest::Client::new();
 
     let stream = format!("{}/tidemark/v1/stream", cell.url(follower));

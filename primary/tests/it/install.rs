@@ -98,7 +98,7 @@ pub(crate) async fn kill_a_follower(cell: &Cell) -> (NodeId, u64) {
 ///
 /// Killing leaders would not work: a voter picks its election timeout once, and with a long one it is never a candidate.
 pub(crate) async fn make_leader(cell: &Cell, node: NodeId) {
-    tidemark_net::choose_cryptography();
+    tidemark_net::install_crypto_provider();
     let http = reqwest::Client::new();
     eventually("the voter leads", async || {
         let (leader, _) = cell.leader().await;
@@ -213,7 +213,7 @@ async fn writes_go_on_while_a_voter_takes_over_and_none_is_missing() {
 }
 
 /// Makes a voter fetch six databases, and calls `end` to interrupt it.
-async fn broken_off(end: impl AsyncFn(&Cell, NodeId)) {
+async fn interrupt_install(end: impl AsyncFn(&Cell, NodeId)) {
     let cell = Cell::start_tuned(short_log).await;
     let first = filled(&cell, "first", 100).await;
     let (absent, last) = kill_a_follower(&cell).await;
@@ -237,7 +237,7 @@ async fn broken_off(end: impl AsyncFn(&Cell, NodeId)) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_leader_finishes_what_a_killed_one_began_to_send() {
-    broken_off(async |cell, absent| {
+    interrupt_install(async |cell, absent| {
         let (leader, _) = cell.leader().await;
         assert_ne!(leader, absent);
         cell.kill(leader);
@@ -258,7 +258,7 @@ async fn another_leader_finishes_what_a_killed_one_began_to_send() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_killed_while_it_takes_over_begins_again_with_what_it_has() {
-    broken_off(async |cell, absent| {
+    interrupt_install(async |cell, absent| {
         cell.kill(absent);
         cell.start_voter(absent).await;
     })

@@ -45,7 +45,7 @@ fn imports() -> Imports {
 }
 
 /// Repeatedly removes the modules that import nothing. Each remaining module is in an import cycle or depends on one.
-fn rings(mut imports: Imports) -> Imports {
+fn cycles(mut imports: Imports) -> Imports {
     while let Some((leaf, _)) = imports.iter().find(|(_, named)| named.is_empty()) {
         let leaf = leaf.clone();
         imports.remove(&leaf);
@@ -68,10 +68,10 @@ fn modules_import_each_other_in_one_direction() {
             assert_ne!(name, "voter", "{module} imports what assembles it");
         }
     }
-    assert_eq!(rings(imports.clone()), Imports::new());
+    assert_eq!(cycles(imports.clone()), Imports::new());
 
     // Check that a cycle would be detected.
     let pipeline = imports.get_mut("pipeline").unwrap();
     pipeline.insert("leader".to_owned());
-    assert!(rings(imports).contains_key("pipeline"));
+    assert!(cycles(imports).contains_key("pipeline"));
 }

@@ -14,7 +14,7 @@ use tidemark_protocol::headers::STREAM;
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase};
 use tidemark_protocol::{DatabaseId, LocalId, NodeId, Operation, PageNo, Term, Value};
 use tidemark_replication::stream::{
-    PACKED, RESUMES, ReplicaMessage, STREAM_PATH, SourceMessage, says,
+    PACKED, RESUMES, ReplicaMessage, STREAM_PATH, SourceMessage, has_feature,
 };
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -78,7 +78,7 @@ impl Follower {
     }
 
     /// Sends an empty list of page hashes: this replica has no page of the database.
-    async fn say_no_hashes(&mut self, database: DatabaseId) {
+    async fn send_no_hashes(&mut self, database: DatabaseId) {
         self.say(ReplicaMessage::Hashes {
             database: LocalId::first(database),
             first: PageNo(1),
@@ -178,7 +178,7 @@ async fn answer_to_a_question_comes_behind_what_was_committed_but_not_behind_ima
         database: LocalId::first(db),
     };
     assert!(before.contains(&wish), "{before:?}");
-    follower.say_no_hashes(db).await;
+    follower.send_no_hashes(db).await;
     let begins = |message: &SourceMessage| matches!(message, SourceMessage::ImageBegin { .. });
     follower.until(begins).await;
     write("INSERT INTO t VALUES (1)", &[]).await;
@@ -270,7 +270,7 @@ async fn small_image_and_transactions_pass_a_large_image() {
     let mut follower = Follower::connect(address, 9, RESUMES).await;
     for database in [large, small] {
         follower.follow_from_nothing(database).await;
-        follower.say_no_hashes(database).await;
+        follower.send_no_hashes(database).await;
     }
     let end = |uuid| SourceMessage::ImageEnd {
         database: LocalId::first(uuid),
@@ -344,12 +344,12 @@ async fn packed_stream_says_the_same_in_fewer_bytes() {
     let mut told = Vec::new();
     for (node, words) in [(9, "voters"), (10, "voters, zstd")] {
         let follower = Follower::connect(address, node, words).await;
-        assert_eq!(says(words, PACKED), node == 10);
+        assert_eq!(has_feature(words, PACKED), node == 10);
         told.push((follower, Vec::new(), 0));
     }
     for (follower, messages, _) in &mut told {
         follower.follow_from_nothing(db).await;
-        follower.say_no_hashes(db).await;
+        follower.send_no_hashes(db).await;
         let end = SourceMessage::ImageEnd {
             database: LocalId::first(db),
         };

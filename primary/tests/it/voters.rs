@@ -92,19 +92,19 @@ impl Cell {
         let images = self.images.clone();
         let started = runtime.spawn(async move {
             // The runtime of a voter that was just killed may still hold the address.
-            let mut patience = Patience::new("the address is free");
+            let mut poller = Poller::new("the address is free");
             let listener = loop {
                 match tokio::net::TcpListener::bind(address).await {
                     Ok(listener) => break listener,
-                    Err(_held) => patience.pause().await,
+                    Err(_held) => poller.pause().await,
                 }
             };
-            let mut patience = Patience::new("the files are free");
+            let mut poller = Poller::new("the files are free");
             let (primary, registry) = loop {
                 let mut registry = Registry::default();
                 match start_registered(config.clone(), random, &mut registry).await {
                     Ok(primary) => break (primary, registry),
-                    Err(_held) => patience.pause().await,
+                    Err(_held) => poller.pause().await,
                 }
             };
             tokio::spawn(axum::serve(listener, images.around(primary.routes())).into_future());
@@ -158,7 +158,7 @@ impl Cell {
 
     /// Waits until a voter serves as leader, and returns the one with the newest term.
     pub(crate) async fn leader(&self) -> (NodeId, Arc<Primary>) {
-        let mut patience = Patience::new("one leads");
+        let mut poller = Poller::new("one leads");
         loop {
             let mut leaders = Vec::new();
             for (node, primary) in self.running() {
@@ -171,7 +171,7 @@ impl Cell {
             if let Some((_, node, primary)) = newest {
                 return (node, primary);
             }
-            patience.pause().await;
+            poller.pause().await;
         }
     }
 
@@ -196,11 +196,11 @@ impl Cell {
 
     /// Retries a request at the current leader until it succeeds. Only safe for reads, and writes with a request id.
     pub(crate) async fn run(&self, execute: Execute) -> Answer {
-        let mut patience = Patience::new("it is done");
+        let mut poller = Poller::new("it is done");
         loop {
             match self.try_run(execute.clone()).await {
                 Ok(answer) => return answer,
-                Err(failure) if failure.kind.retryable() => patience.pause().await,
+                Err(failure) if failure.kind.retryable() => poller.pause().await,
                 Err(failure) => panic!("{failure}"),
             }
         }
@@ -256,22 +256,22 @@ pub(crate) async fn eventually<T>(
     what: &'static str,
     mut look: impl AsyncFnMut() -> Option<T>,
 ) -> T {
-    let mut patience = Patience::new(what);
+    let mut poller = Poller::new(what);
     loop {
         if let Some(seen) = look().await {
             return seen;
         }
-        patience.pause().await;
+        poller.pause().await;
     }
 }
 
 /// Sleeps between polls, and panics once `DEADLINE` has passed.
-struct Patience {
+struct Poller {
     what: &'static str,
     begun: Instant,
 }
 
-impl Patience {
+impl Poller {
     fn new(what: &'static str) -> Self {
         Self {
             what,

@@ -8,7 +8,7 @@ pub(super) const HIDDEN: char = '!';
 
 /// Why a row is hidden. Unlike an unfinished row, it stays when the leader changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Hidden {
+pub enum HiddenReason {
     /// The home cell's registry of database names.
     Registry,
     /// The target cell's copy of a database that is being moved.
@@ -17,7 +17,7 @@ pub enum Hidden {
     Given(CellId),
 }
 
-impl Hidden {
+impl HiddenReason {
     /// Returns the name of a hidden row: `!REASON/LOCAL ID/NAME`.
     pub fn name(self, database: LocalId, name: &str) -> String {
         let reason = match self {

@@ -47,11 +47,11 @@ struct Failed<'f> {
 struct Before {
     success: bool,
     results: [(); 0],
-    meta: NoTime,
+    meta: ZeroDuration,
 }
 
 #[derive(Clone, Copy, Serialize)]
-struct NoTime {
+struct ZeroDuration {
     duration: u32,
 }
 
@@ -64,7 +64,7 @@ enum Element<'f> {
 
 /// The answer to a binding whose `query` failed.
 pub fn write_binding_failure(failure: &Failure) -> Vec<u8> {
-    let error = &words(failure);
+    let error = &d1_message(failure);
     let failed = Failed {
         success: false,
         error,
@@ -81,9 +81,9 @@ pub fn write_exec_failure(failure: &Failure) -> Vec<u8> {
     let before = Before {
         success: true,
         results: [],
-        meta: NoTime { duration: 0 },
+        meta: ZeroDuration { duration: 0 },
     };
-    let error = &words(failure);
+    let error = &d1_message(failure);
     let failed = Failed {
         success: false,
         error,
@@ -94,7 +94,7 @@ pub fn write_exec_failure(failure: &Failure) -> Vec<u8> {
 }
 
 /// Prefixes retryable errors with D1's wording. D1 programs see no status or header, so they retry by the message alone.
-fn words(failure: &Failure) -> Cow<'_, str> {
+fn d1_message(failure: &Failure) -> Cow<'_, str> {
     let Failure { kind, message, .. } = failure;
     let known = if *kind == FailureKind::Unavailable {
         "Network connection lost."

@@ -30,7 +30,7 @@ use crate::render::ValueForm;
 use crate::value::{Statement, Value};
 
 /// A parameter list longer than this is shrunk to fit.
-const SHRUNK_FROM: usize = 64;
+const SHRINK_ABOVE: usize = 64;
 
 /// The limits of one query. SQL length is limited elsewhere: by the body's size, and per statement by the engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -83,7 +83,7 @@ pub enum BadQuery {
     #[error("Invalid property: {place} => {reason}")]
     Parameter {
         /// The parameter's location in the body.
-        place: Place,
+        place: ParamLocation,
         /// Why the value is invalid.
         reason: String,
     },
@@ -97,7 +97,7 @@ pub enum BadQuery {
     #[error("{place} exceeds the limit of {max} parameters")]
     TooManyParameters {
         /// The first parameter over the limit.
-        place: Place,
+        place: ParamLocation,
         /// The limit.
         max: usize,
     },
@@ -107,7 +107,7 @@ pub enum BadQuery {
     )]
     TooManyValues {
         /// The first parameter over the limit.
-        place: Place,
+        place: ParamLocation,
         /// The limit.
         max: usize,
     },
@@ -135,14 +135,14 @@ impl From<BadQuery> for Failure {
 
 /// The location of a parameter in a request body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Place {
+pub struct ParamLocation {
     /// The statement's index, if the body is a batch.
     pub statement: Option<usize>,
     /// Index among the parameters.
     pub parameter: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ParamLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(statement) = self.statement {
             write!(f, "batch[{statement}].")?;
@@ -232,13 +232,13 @@ impl Context {
 
 #[derive(Default)]
 struct Body {
-    single: Unchecked,
+    single: RawStatement,
     batch: Option<Vec<Statement>>,
 }
 
 /// A statement whose SQL may be missing.
 #[derive(Default)]
-pub(super) struct Unchecked {
+pub(super) struct RawStatement {
     pub(super) sql: Option<String>,
     pub(super) params: Vec<Value>,
 }
@@ -316,13 +316,13 @@ impl<'de> Visitor<'de> for BatchVisitor<'_> {
                     let max = statement;
                     return Err(context.refuse(BadQuery::TooManyStatements { max }));
                 }
-                Some(Unchecked {
+                Some(RawStatement {
                     sql: Some(sql),
                     params,
                 }) => {
                     statements.push(Statement { sql, params });
                 }
-                Some(Unchecked { sql: None, .. }) => {
+                Some(RawStatement { sql: None, .. }) => {
                     return Err(context.refuse(BadQuery::NoSql { statement }));
                 }
             }
@@ -335,22 +335,22 @@ impl<'de> Visitor<'de> for BatchVisitor<'_> {
 pub(super) struct StatementSeed<'c>(pub(super) &'c mut Context);
 
 impl<'de> DeserializeSeed<'de> for StatementSeed<'_> {
-    type Value = Unchecked;
+    type Value = RawStatement;
 
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Unchecked, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<RawStatement, D::Error> {
         from.deserialize_map(self)
     }
 }
 
 impl<'de> Visitor<'de> for StatementSeed<'_> {
-    type Value = Unchecked;
+    type Value = RawStatement;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object with sql")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Unchecked, A::Error> {
-        let mut statement = Unchecked::default();
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawStatement, A::Error> {
+        let mut statement = RawStatement::default();
         while let Some(key) = map.next_key()? {
             match key {
                 Key::Sql => statement.sql = map.next_value_seed(AnyValue(SqlVisitor))?,
@@ -401,13 +401,13 @@ impl<'de> Visitor<'de> for ParamsVisitor<'_> {
         let context = self.0;
         let mut values = Vec::new();
         loop {
-            let place = Place {
+            let place = ParamLocation {
                 statement: context.statement,
                 parameter: values.len(),
             };
             let Some(value) = seq.next_element_seed(AnyValue(ParamVisitor { context, place }))?
             else {
-                if values.len() > SHRUNK_FROM {
+                if values.len() > SHRINK_ABOVE {
                     values.shrink_to_fit();
                 }
                 return Ok(values);
@@ -428,7 +428,7 @@ impl<'de> Visitor<'de> for ParamsVisitor<'_> {
 
 struct ParamVisitor<'c> {
     context: &'c mut Context,
-    place: Place,
+    place: ParamLocation,
 }
 
 impl ParamVisitor<'_> {

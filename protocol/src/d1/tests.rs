@@ -55,7 +55,7 @@ fn single_statement_and_batch_are_told_apart() {
 #[test]
 fn every_kind_of_bad_body_has_its_own_error() {
     let bad = |body: &str| parse(ValueForm::D1, body).expect_err(body);
-    let place = |statement, parameter| Place {
+    let place = |statement, parameter| ParamLocation {
         statement,
         parameter,
     };

@@ -16,21 +16,21 @@ pub fn write_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
     });
 }
 
-/// Like [`write_value`], for a given SQLite. `reads` returns the double that it parses a literal to, not always the nearest.
+/// Like [`write_value`], for a given SQLite. `parse_real` returns the double that it parses a literal to, not always the nearest.
 pub fn write_value_for(
     out: &mut Vec<u8>,
     value: ValueRef<'_>,
-    reads: impl FnMut(&str) -> Option<f64>,
+    parse_real: impl FnMut(&str) -> Option<f64>,
 ) {
-    write_value_in_parts(out, value, reads, |_| ());
+    write_value_in_parts(out, value, parse_real, |_| ());
 }
 
-/// Like [`write_value_for`]. After each part of a text or blob, `take` may empty `out`.
+/// Like [`write_value_for`]. After each part of a text or blob, `flush` may empty `out`.
 pub fn write_value_in_parts(
     out: &mut Vec<u8>,
     value: ValueRef<'_>,
-    reads: impl FnMut(&str) -> Option<f64>,
-    take: impl FnMut(&mut Vec<u8>),
+    parse_real: impl FnMut(&str) -> Option<f64>,
+    flush: impl FnMut(&mut Vec<u8>),
 ) {
     match value {
         ValueRef::Null => out.extend_from_slice(b"NULL"),
@@ -38,13 +38,13 @@ pub fn write_value_in_parts(
         ValueRef::Integer(integer) => {
             out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
         }
-        ValueRef::Real(real) => self::real(out, real, reads),
-        ValueRef::Text(bytes) => text(out, bytes, take),
-        ValueRef::Blob(bytes) => hex(out, bytes, take),
+        ValueRef::Real(real) => self::real(out, real, parse_real),
+        ValueRef::Text(bytes) => text(out, bytes, flush),
+        ValueRef::Blob(bytes) => hex(out, bytes, flush),
     }
 }
 
-fn real(out: &mut Vec<u8>, real: f64, mut reads: impl FnMut(&str) -> Option<f64>) {
+fn real(out: &mut Vec<u8>, real: f64, mut parse_real: impl FnMut(&str) -> Option<f64>) {
     if real.is_infinite() {
         out.extend_from_slice(if real > 0.0 {
             b"9.0e+999"
@@ -55,7 +55,7 @@ fn real(out: &mut Vec<u8>, real: f64, mut reads: impl FnMut(&str) -> Option<f64>
     }
     // `{:?}` gives the shortest digits that round-trip, always with a point or an exponent.
     let digits = format!("{real:?}");
-    let back = reads(&digits).map(f64::to_bits);
+    let back = parse_real(&digits).map(f64::to_bits);
     // SQLite stores no negative zero.
     if back == Some(real.to_bits()) || real == 0.0 {
         out.extend_from_slice(digits.as_bytes());
@@ -92,14 +92,14 @@ fn exact(real: f64) -> String {
 }
 
 /// Writes a text literal. Line breaks are escaped with `replace()`, as in D1's exports, because tools alter raw ones.
-fn text(out: &mut Vec<u8>, bytes: &[u8], mut take: impl FnMut(&mut Vec<u8>)) {
+fn text(out: &mut Vec<u8>, bytes: &[u8], mut flush: impl FnMut(&mut Vec<u8>)) {
     let has = |byte: u8| bytes.contains(&byte);
     let (feed, carriage) = (has(b'\n'), has(b'\r'));
     let plain = std::str::from_utf8(bytes).is_ok() && !has(0);
     // Fall back to hex. A backslash in the text could be confused with the escapes for line breaks.
     if !plain || ((feed || carriage) && has(b'\\')) {
         out.extend_from_slice(b"CAST(");
-        hex(out, bytes, take);
+        hex(out, bytes, flush);
         out.extend_from_slice(b" AS TEXT)");
         return;
     }
@@ -120,7 +120,7 @@ fn text(out: &mut Vec<u8>, bytes: &[u8], mut take: impl FnMut(&mut Vec<u8>)) {
                 byte => out.push(*byte),
             }
         }
-        take(out);
+        flush(out);
     }
     out.push(b'\'');
     for (_, wrap) in wraps.iter().filter(|(wrapped, _)| *wrapped) {
@@ -129,7 +129,7 @@ fn text(out: &mut Vec<u8>, bytes: &[u8], mut take: impl FnMut(&mut Vec<u8>)) {
     }
 }
 
-fn hex(out: &mut Vec<u8>, bytes: &[u8], mut take: impl FnMut(&mut Vec<u8>)) {
+fn hex(out: &mut Vec<u8>, bytes: &[u8], mut flush: impl FnMut(&mut Vec<u8>)) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     out.extend_from_slice(b"X'");
     for part in bytes.chunks(PART_BYTES) {
@@ -137,7 +137,7 @@ fn hex(out: &mut Vec<u8>, bytes: &[u8], mut take: impl FnMut(&mut Vec<u8>)) {
             out.push(DIGITS[usize::from(byte >> 4)]);
             out.push(DIGITS[usize::from(byte & 15)]);
         }
-        take(out);
+        flush(out);
     }
     out.push(b'\'');
 }

@@ -8,7 +8,7 @@ use super::{HistoryQuery, Moment, RevokedToken};
 use crate::attributes::{Attributes, DatabaseAccess};
 use crate::bookmark::Bookmark;
 use crate::dump::{DumpOptions, DumpOutput};
-use crate::embedded::Wanted;
+use crate::embedded::PullTarget;
 use crate::env::StoredFile;
 use crate::erasure::{Branches, Erasure};
 use crate::id::DatabaseId;
@@ -44,8 +44,8 @@ pub enum Operation {
     Export(DatabaseId, DumpOptions, DumpOutput),
     /// Writes a past state as SQL text. Returns `Exported`.
     ExportPast(DatabaseId, Moment, DumpOptions, DumpOutput),
-    /// Writes what an embedded replica lacks. Returns `Pulled`.
-    Pull(DatabaseId, Wanted, DumpOutput),
+    /// Writes what an embedded replica lacks. Returns `PullResult`.
+    Pull(DatabaseId, PullTarget, DumpOutput),
     /// Returns the `Bookmark` of the state at a moment.
     BookmarkAt(DatabaseId, Moment),
     /// Lists transactions, newest first, each as a `HistoryEntry`.
@@ -85,7 +85,7 @@ pub struct Rule<'o> {
     /// What the operation works on.
     pub target: Target<'o>,
     /// Which of a database's content the operation exposes.
-    pub gives: Gives,
+    pub exposes: Exposes,
     /// The action name in the audit event. `None`: the operation is not audited.
     pub event: Option<&'static str>,
 }
@@ -116,7 +116,7 @@ pub enum Target<'o> {
 
 /// The database content that an operation exposes, bypassing SQL's checks. The string names the operation in errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Gives {
+pub enum Exposes {
     /// Neither rows nor pages.
     Nothing,
     /// The present rows.
@@ -133,11 +133,11 @@ impl Operation {
     /// Returns the rule of this operation. The gateway applies it before a node sees the operation.
     #[rustfmt::skip]
     pub fn rule(&self) -> Rule<'_> {
-        use Gives::{Nothing, Pages, Past, PastRows, Rows};
+        use Exposes::{Nothing, Pages, Past, PastRows, Rows};
         use Right::{Administer, Read, Schema, Write};
         use Target::{Cluster, Copy, Database, Lineage, Name, Pattern, Renamed, Template};
 
-        let (right, target, gives, event) = match self {
+        let (right, target, exposes, event) = match self {
             Self::Create(create) => (Administer, Name(&create.name), Nothing, Some("create")),
             Self::CreateFrom(from) if from.is_first_use => (Read, Template(from), Rows, Some("create")),
             Self::CreateFrom(from) => (Administer, Template(from), Pages("a copy of a template"), Some("create")),
@@ -155,7 +155,7 @@ impl Operation {
             Self::ExportPast(id, ..) => (Read, Database(*id), PastRows("reading a past state"), Some("export")),
             Self::Pull(id, wanted, _) => {
                 // Audit only the download of the whole file: incremental pulls come every few seconds.
-                let event = matches!(wanted, Wanted::File { .. }).then_some("export");
+                let event = matches!(wanted, PullTarget::File { .. }).then_some("export");
                 (Read, Database(*id), Pages("an embedded replica"), event)
             }
             Self::BookmarkAt(id, _) => (Read, Database(*id), Past("looking up a past state"), None),
@@ -176,7 +176,7 @@ impl Operation {
             Self::ListReplicas => (Administer, Cluster("*"), Nothing, None),
             Self::ForgetReplica(node) => (Administer, Cluster(node), Nothing, Some("forget-replica")),
         };
-        Rule { right, target, gives, event }
+        Rule { right, target, exposes, event }
     }
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryEntry, Verification};
 use crate::bookmark::Bookmark;
 use crate::cluster::KnownReplica;
-use crate::embedded::Pulled;
+use crate::embedded::PullResult;
 use crate::erasure::{Erasure, Remains};
 use crate::index_advice::IndexAdvice;
 use crate::pattern::MatchedDatabase;
@@ -13,7 +13,7 @@ use crate::placement::MoveStatus;
 
 /// The result of an [`Operation`](super::Operation). It converts from and to the type that the operation names.
 #[derive(Debug, derive_more::From, derive_more::TryInto)]
-pub enum Performed {
+pub enum OperationResult {
     /// The operation has no result.
     Nothing(()),
     /// The answer to statements.
@@ -41,7 +41,7 @@ pub enum Performed {
     /// What a restore would change.
     Preview(Preview),
     /// The result of an embedded replica's pull.
-    Pulled(Pulled),
+    PullResult(PullResult),
     /// The data of erased databases that a node has not removed yet.
     Remains(Remains),
     /// The replicas of a database.
@@ -52,7 +52,7 @@ pub enum Performed {
     Verification(Verification),
 }
 
-impl Performed {
+impl OperationResult {
     /// Returns the result. Panics if it has another type.
     pub fn into_result<T: TryFrom<Self>>(self) -> T {
         let result = T::try_from(self).ok();

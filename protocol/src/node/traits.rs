@@ -9,10 +9,11 @@ use async_trait::async_trait;
 
 use super::{
     Call, DatabaseInfo, DatabaseList, DeletedDatabase, Execute, Executed, FirstAnswer,
-    ListDatabases, NodeStatus, Operation, Performed, RefusedSource, ReplicaStatus, RevokedToken,
+    ListDatabases, NodeStatus, Operation, OperationResult, RefusedSource, ReplicaStatus,
+    RevokedToken,
 };
 use crate::attributes::Restrictions;
-use crate::cluster::Counted;
+use crate::cluster::CommitScope;
 use crate::contract::Why;
 use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, LocalId, NodeId, RequestId};
@@ -46,7 +47,7 @@ pub trait Sql: Send + Sync {
 #[async_trait]
 pub trait Admin: Send + Sync {
     /// Performs an operation. A voter that does not lead waits for a running election, which it may win.
-    async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure>;
+    async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure>;
 }
 
 /// Lists a node's databases and status. The gateway filters out what the caller may not see.
@@ -67,12 +68,12 @@ pub trait Lists: Send + Sync {
     async fn status(&self) -> NodeStatus;
 
     /// Returns the total transaction count of the selected databases. Voters and replicas keep a running total.
-    async fn commits(&self, counted: Counted<'_>) -> u64 {
+    async fn commits(&self, counted: CommitScope<'_>) -> u64 {
         let databases = self.status().await.databases.into_iter();
         let databases = databases.filter(|database| match counted {
-            Counted::All => true,
-            Counted::Listed(listed) => listed.contains(&database.uuid),
-            Counted::Matching(matches) => matches(database.uuid, &database.name),
+            CommitScope::All => true,
+            CommitScope::Listed(listed) => listed.contains(&database.uuid),
+            CommitScope::Matching(matches) => matches(database.uuid, &database.name),
         });
         databases.map(|database| database.position.seq.0).sum()
     }
@@ -210,7 +211,7 @@ pub trait Health: Send + Sync {
     }
 
     /// Fails if a replica is so far behind that clients should go elsewhere. It still serves.
-    fn keeps_up(&self) -> Result<(), Failure> {
+    fn check_lag(&self) -> Result<(), Failure> {
         Ok(())
     }
 

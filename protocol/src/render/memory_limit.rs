@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::AnswerLimit;
 
 /// Bytes that an answer may have without being counted.
-const FREE: usize = 16 << 10;
+const UNCOUNTED_BYTES: usize = 16 << 10;
 
 /// A callback that reserves the given bytes of the node's response memory, until its result is dropped.
 pub type AnswerMemory<'a> = dyn Fn(usize) -> Result<Box<dyn Any + Send + Sync>, AnswerLimit> + 'a;
@@ -30,7 +30,7 @@ impl Reservation {
         bytes: usize,
         memory: &AnswerMemory<'_>,
     ) -> Result<(), AnswerLimit> {
-        if bytes > self.bytes.max(FREE) {
+        if bytes > self.bytes.max(UNCOUNTED_BYTES) {
             let grown = bytes.max(2 * self.bytes);
             self.parts.push(memory(grown - self.bytes)?);
             self.bytes = grown;
@@ -49,16 +49,16 @@ impl Reservation {
 
 /// Keeps the reservation of some bytes until the last reference to them is dropped.
 pub fn counted(bytes: Vec<u8>, reservation: impl Send + 'static) -> Bytes {
-    struct Counted<R> {
+    struct ReservedBytes<R> {
         bytes: Vec<u8>,
         _reservation: R,
     }
-    impl<R> AsRef<[u8]> for Counted<R> {
+    impl<R> AsRef<[u8]> for ReservedBytes<R> {
         fn as_ref(&self) -> &[u8] {
             &self.bytes
         }
     }
-    Bytes::from_owner(Counted {
+    Bytes::from_owner(ReservedBytes {
         bytes,
         _reservation: reservation,
     })

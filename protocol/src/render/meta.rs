@@ -33,7 +33,7 @@ impl Meta {
         }
     }
 
-    pub(super) fn forget_strings(&mut self) {
+    pub(super) fn clear_strings(&mut self) {
         self.strings.clear();
     }
 

@@ -77,7 +77,7 @@ impl ResultSink for ScriptRenderer {
 
     fn reset(&mut self) {
         self.sum = None;
-        self.meta.forget_strings();
+        self.meta.clear_strings();
         self.tally = Tally::default();
         self.out.clear();
         self.out.extend_from_slice(b"[]");

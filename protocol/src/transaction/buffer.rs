@@ -35,21 +35,21 @@ pub trait Backing: Debug + Send + Sync {
 #[derive(Debug)]
 pub(super) enum Buffer {
     Memory(BytesMut),
-    Elsewhere(Box<dyn Backing>),
+    External(Box<dyn Backing>),
 }
 
 impl Buffer {
     pub(super) fn bytes(&self) -> &[u8] {
         match self {
             Self::Memory(buffer) => buffer,
-            Self::Elsewhere(backing) => backing.bytes(),
+            Self::External(backing) => backing.bytes(),
         }
     }
 
     pub(super) fn bytes_mut(&mut self) -> Option<&mut [u8]> {
         match self {
             Self::Memory(buffer) => Some(buffer),
-            Self::Elsewhere(backing) => backing.bytes_mut(),
+            Self::External(backing) => backing.bytes_mut(),
         }
     }
 
@@ -57,7 +57,7 @@ impl Buffer {
     pub(super) fn overwrite(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Memory(buffer) => buffer[offset..][..bytes.len()].copy_from_slice(bytes),
-            Self::Elsewhere(backing) => backing.overwrite(offset, bytes)?,
+            Self::External(backing) => backing.overwrite(offset, bytes)?,
         }
         Ok(())
     }
@@ -69,7 +69,7 @@ impl Buffer {
                 buffer.put_u32_le(page);
                 buffer.put_slice(image);
             }
-            Self::Elsewhere(backing) => {
+            Self::External(backing) => {
                 let mut entry = [0; ENTRY_BYTES];
                 entry[..4].copy_from_slice(&page.to_le_bytes());
                 entry[4..].copy_from_slice(image);
@@ -83,7 +83,7 @@ impl Buffer {
     pub(super) fn extend(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Memory(buffer) => buffer.put_slice(bytes),
-            Self::Elsewhere(backing) => backing.extend(bytes)?,
+            Self::External(backing) => backing.extend(bytes)?,
         }
         Ok(())
     }
@@ -91,7 +91,7 @@ impl Buffer {
     pub(super) fn truncate(&mut self, length: usize) {
         match self {
             Self::Memory(buffer) => buffer.truncate(length),
-            Self::Elsewhere(backing) => backing.truncate(length),
+            Self::External(backing) => backing.truncate(length),
         }
     }
 
@@ -102,7 +102,7 @@ impl Buffer {
     pub(super) fn freeze(self) -> Bytes {
         match self {
             Self::Memory(buffer) => buffer.freeze(),
-            Self::Elsewhere(backing) => backing.freeze(),
+            Self::External(backing) => backing.freeze(),
         }
     }
 }

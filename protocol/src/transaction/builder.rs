@@ -41,7 +41,7 @@ impl TransactionBuilder {
     /// Moves the record to `backing`, which must be empty. Later pages go there too. A failure changes nothing.
     pub fn keep_in(&mut self, mut backing: Box<dyn Backing>) -> io::Result<()> {
         backing.extend(self.buffer.bytes())?;
-        self.buffer = Buffer::Elsewhere(backing);
+        self.buffer = Buffer::External(backing);
         Ok(())
     }
 
@@ -129,7 +129,7 @@ impl TransactionBuilder {
     /// Keeps the images with these indexes, in this order. A failure changes nothing.
     fn keep_only(&mut self, wanted: impl Iterator<Item = usize>) -> io::Result<()> {
         let backing = match &mut self.buffer {
-            Buffer::Elsewhere(backing) => backing.another()?,
+            Buffer::External(backing) => backing.another()?,
             Buffer::Memory(record) => {
                 let count = rearrange(record[HEADER_BYTES..].as_chunks_mut().0, wanted);
                 self.truncate(count);
@@ -137,7 +137,7 @@ impl TransactionBuilder {
             }
         };
         let mut kept = Self {
-            buffer: Buffer::Elsewhere(backing),
+            buffer: Buffer::External(backing),
         };
         kept.buffer.extend(&[0; HEADER_BYTES])?;
         for (page, image) in wanted.map(|index| self.image(index)) {

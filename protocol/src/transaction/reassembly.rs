@@ -6,13 +6,13 @@ use super::{Backing, CRC_FROM, Envelope, PageOrder, Transaction, TransactionErro
 
 /// Reassembles a record from pieces that arrive in order. It checks each piece on arrival, so nothing is read twice.
 #[derive(Debug)]
-pub struct Arriving {
+pub struct RecordAssembler {
     to: Box<dyn Backing>,
     crc: crc32fast::Hasher,
     order: PageOrder,
 }
 
-impl Arriving {
+impl RecordAssembler {
     /// Keeps the record in `to`, which must be empty.
     pub fn new(to: Box<dyn Backing>) -> Self {
         Self {

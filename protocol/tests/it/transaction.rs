@@ -5,7 +5,9 @@ use std::io;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, Arriving, Backing, TransactionError};
+use tidemark_protocol::transaction::{
+    ANSWER_BYTES_MAX, Backing, RecordAssembler, TransactionError,
+};
 use tidemark_protocol::{PageNo, Transaction, TransactionBuilder, TransactionHeader};
 
 use crate::values::{
@@ -101,19 +103,19 @@ fn each_kind_of_bad_record_has_its_own_error() {
 
 /// A stand-in for a record's file backing, with a capacity of `room` bytes.
 #[derive(Debug, Default)]
-struct Elsewhere {
+struct FakeBacking {
     bytes: Vec<u8>,
     room: usize,
 }
 
-impl Elsewhere {
+impl FakeBacking {
     fn with_room(room: usize) -> Box<Self> {
         let bytes = Vec::new();
         Box::new(Self { bytes, room })
     }
 }
 
-impl Backing for Elsewhere {
+impl Backing for FakeBacking {
     fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -150,7 +152,7 @@ impl Backing for Elsewhere {
 
 #[test]
 fn a_record_is_the_same_wherever_it_is_kept() {
-    let build = |backing: Option<Box<Elsewhere>>| {
+    let build = |backing: Option<Box<FakeBacking>>| {
         let mut builder = TransactionBuilder::new();
         builder.push(PageNo(5), &page(1));
         if let Some(backing) = backing {
@@ -162,7 +164,7 @@ fn a_record_is_the_same_wherever_it_is_kept() {
         builder.retain(|index| index != 3).unwrap();
         builder.finish(header(), b"[1]").unwrap()
     };
-    let (inside, outside) = (build(None), build(Some(Elsewhere::with_room(1 << 20))));
+    let (inside, outside) = (build(None), build(Some(FakeBacking::with_room(1 << 20))));
     assert_eq!(inside, outside);
     assert_eq!(inside.memory_bytes(), inside.encoded().len());
     assert_eq!(outside.memory_bytes(), 0);
@@ -172,9 +174,9 @@ fn a_record_is_the_same_wherever_it_is_kept() {
 fn a_record_without_room_is_refused_and_keeps_what_it_has() {
     let mut builder = TransactionBuilder::new();
     builder.push(PageNo(2), &page(1));
-    assert!(builder.keep_in(Elsewhere::with_room(100)).is_err());
+    assert!(builder.keep_in(FakeBacking::with_room(100)).is_err());
     assert!(builder.is_in_memory());
-    builder.keep_in(Elsewhere::with_room(3 * 4100)).unwrap();
+    builder.keep_in(FakeBacking::with_room(3 * 4100)).unwrap();
     builder.push(PageNo(1), &page(2));
     let full = builder.try_push(PageNo(3), &page(3)).unwrap_err();
     assert_eq!(full.kind(), io::ErrorKind::StorageFull);
@@ -188,7 +190,7 @@ fn a_record_without_room_is_refused_and_keeps_what_it_has() {
 fn a_record_that_arrives_in_pieces_is_checked_like_a_whole_one() {
     let whole = transaction();
     let arrive = |bytes: &[u8], piece: usize| {
-        let mut arriving = Arriving::new(Elsewhere::with_room(1 << 20));
+        let mut arriving = RecordAssembler::new(FakeBacking::with_room(1 << 20));
         for piece in bytes.chunks(piece) {
             arriving.push(piece).unwrap();
         }

@@ -10,11 +10,11 @@ use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tidemark_net::{Admitted, unauthorized};
+use tidemark_net::{AuthorizedPeer, unauthorized};
 use tidemark_protocol::LocalId;
 use tidemark_protocol::headers::{CELL, HOLDS, STREAM};
 use tidemark_replication::stream::{
-    CHILD, CHILDREN_MAX, Holds, Introduction, Lineage, Parent, STREAM_PATH, says,
+    CHILD, CHILDREN_MAX, HeldState, Introduction, Lineage, Parent, STREAM_PATH, has_feature,
 };
 use tidemark_replication::{Feed, Shipper, ShipperConfig};
 use tokio::time::timeout;
@@ -59,13 +59,13 @@ async fn stream(
 
 async fn accept(
     state: &Arc<ReplicaState>,
-    admitted: Admitted,
+    admitted: AuthorizedPeer,
     headers: &HeaderMap,
     upgrade: WebSocketUpgrade,
 ) -> Result<Response, Refusal> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let conflict = |text: &str| (StatusCode::CONFLICT, text.to_owned());
-    let is_child = says(text(STREAM).unwrap_or_default(), CHILD);
+    let is_child = has_feature(text(STREAM).unwrap_or_default(), CHILD);
     let cell = text(CELL)
         .and_then(|cell| cell.parse().ok())
         .filter(|_| is_child);
@@ -97,7 +97,7 @@ async fn accept(
     let leader = leader.ok_or_else(|| {
         conflict("the leader's version is too old for parents: upgrade the voters")
     })?;
-    let holds = text(HOLDS).and_then(|holds| Holds::parse(holds.as_bytes()));
+    let holds = text(HOLDS).and_then(|holds| HeldState::parse(holds.as_bytes()));
     let introduction = Introduction {
         catalogue: holds.map_or(Lineage::Unknown, |holds| {
             feed.lineage(LocalId::CATALOGUE, holds.catalogue)
@@ -124,7 +124,7 @@ async fn accept(
         Box::new(source),
         feed,
         threads,
-        outbox.ending(),
+        outbox.end_token(),
         metrics,
     );
     Ok(Arc::new(shipper).upgrade(introduction, admitted, headers, upgrade))

@@ -21,7 +21,7 @@ use crate::cell_stream::StreamUse;
 use crate::config::WAKE_WAIT;
 use crate::copy::{DatabaseCopy, OpenCopy};
 use crate::copy_status::Condition;
-use crate::demand::{self, Kept};
+use crate::demand::{self, CopyGuard};
 use crate::outbox::Outbox;
 use crate::sabotage;
 use crate::state::ReplicaState;
@@ -40,13 +40,13 @@ pub(super) struct ParentSource {
     term: watch::Sender<Option<Term>>,
     /// The connection to the leader.
     outbox: Arc<Outbox>,
-    wanted: Mutex<BTreeMap<LocalId, Wanted>>,
+    wanted: Mutex<BTreeMap<LocalId, ChildCopy>>,
 }
 
 /// A database that the child has asked for.
-enum Wanted {
-    LookingUp(JoinHandle<Result<Kept, Withheld>>),
-    Kept(Kept),
+enum ChildCopy {
+    LookingUp(JoinHandle<Result<CopyGuard, Withheld>>),
+    CopyGuard(CopyGuard),
 }
 
 impl ParentSource {
@@ -69,7 +69,7 @@ impl ParentSource {
 
     /// Whether the connection to the leader has ended. If so, a probe's reply may have come on another connection.
     fn has_ended(&self) -> bool {
-        self.outbox.ending().is_cancelled()
+        self.outbox.end_token().is_cancelled()
     }
 
     /// Returns a database's copy if it is allowed in `region`, and keeps it for the child. Starts to fetch a missing copy.
@@ -80,7 +80,7 @@ impl ParentSource {
                 .filter(|_| self.stream.holds_catalogue)
                 .ok_or(Withheld::Dropped);
         }
-        let is_gone = |kept: &Kept| {
+        let is_gone = |kept: &CopyGuard| {
             matches!(
                 kept.copy.status().condition,
                 Condition::Dropped | Condition::Closed
@@ -88,13 +88,13 @@ impl ParentSource {
         };
         let mut wanted = self.wanted.lock();
         let found = match wanted.remove(&database) {
-            Some(Wanted::Kept(kept)) if !is_gone(&kept) => Ok(Ok(kept)),
-            Some(Wanted::LookingUp(mut task)) => {
+            Some(ChildCopy::CopyGuard(kept)) if !is_gone(&kept) => Ok(Ok(kept)),
+            Some(ChildCopy::LookingUp(mut task)) => {
                 let done = (&mut task).now_or_never();
                 done.map(|done| done.unwrap_or(Err(Withheld::NotYet)))
                     .ok_or(task)
             }
-            Some(Wanted::Kept(_)) | None => {
+            Some(ChildCopy::CopyGuard(_)) | None => {
                 let mut lookup = self.look_up(database);
                 (&mut lookup)
                     .now_or_never()
@@ -102,7 +102,7 @@ impl ParentSource {
             }
         };
         let kept = found.unwrap_or_else(|task| {
-            wanted.insert(database, Wanted::LookingUp(task));
+            wanted.insert(database, ChildCopy::LookingUp(task));
             Err(Withheld::NotYet)
         })?;
         let may_leave = self
@@ -115,11 +115,11 @@ impl ParentSource {
             return Err(Withheld::Dropped);
         }
         let copy = Arc::clone(&kept.copy);
-        wanted.insert(database, Wanted::Kept(kept));
+        wanted.insert(database, ChildCopy::CopyGuard(kept));
         Ok(copy)
     }
 
-    fn look_up(&self, database: LocalId) -> BoxFuture<'static, Result<Kept, Withheld>> {
+    fn look_up(&self, database: LocalId) -> BoxFuture<'static, Result<CopyGuard, Withheld>> {
         // The child may have read of a new database in the catalogue before this node has.
         let received = self.feed.newest(LocalId::CATALOGUE);
         let is_read = received.is_none() || received == *self.state.catalogue_read_at.borrow();
@@ -172,7 +172,7 @@ impl Source for ParentSource {
             let children = &self.state.resources.children;
             children.report(&self.stream, &self.outbox);
             let answer = self.stream.probes.later_answer(true);
-            self.outbox.ending().run_until_cancelled(answer).await;
+            self.outbox.end_token().run_until_cancelled(answer).await;
         }
     }
 
@@ -183,7 +183,7 @@ impl Source for ParentSource {
     async fn open(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {
         let copy = self.state.copy(database)?;
         let open = copy.awake(Instant::now() + WAKE_WAIT).await?;
-        Some(Arc::new(Opened { copy, open }))
+        Some(Arc::new(ImageSource { copy, open }))
     }
 
     async fn went_through(&self, _: LocalId, _: Position, _: Option<Position>) -> Option<bool> {
@@ -211,12 +211,12 @@ pub(super) fn linger(state: &ReplicaState, held: impl Send + 'static) {
 }
 
 /// The files from which an image is read.
-struct Opened {
+struct ImageSource {
     copy: Arc<DatabaseCopy>,
     open: Arc<OpenCopy>,
 }
 
-impl OpenDatabase for Opened {
+impl OpenDatabase for ImageSource {
     fn database(&self) -> &Arc<Database> {
         &self.open.database
     }
@@ -228,7 +228,7 @@ impl OpenDatabase for Opened {
     }
 }
 
-impl Drop for Opened {
+impl Drop for ImageSource {
     fn drop(&mut self) {
         self.copy.report_damage(&self.open.database);
     }

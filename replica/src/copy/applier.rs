@@ -29,7 +29,7 @@ use tidemark_host::Backoff;
 use tidemark_protocol::{LocalId, Position};
 use tokio::sync::oneshot;
 
-use crate::copy::resync::{Paused, Resync};
+use crate::copy::resync::{PausedResync, Resync};
 use crate::copy::{Command, DatabaseCopy, Released, Work};
 use crate::copy_status::Condition;
 use crate::outbox::Outbox;
@@ -62,7 +62,7 @@ pub(crate) struct Applier {
     outbox: Option<Arc<Outbox>>,
     phase: Phase,
     /// An interrupted image transfer, kept for resuming until the files are closed.
-    paused: Option<Box<Paused>>,
+    paused: Option<Box<PausedResync>>,
     /// Frames of the WAL when it was last checkpointed.
     frames_checkpointed: u32,
     /// The resynchronisations that failed in a row. After the first failure, no hashes are sent.
@@ -78,7 +78,7 @@ pub(crate) struct Applier {
     /// Whether the files failed and were not opened again yet.
     failed: bool,
     /// Whether a transaction or an image from the current connection has been applied.
-    continued: bool,
+    has_applied: bool,
     /// Whether the copy was deleted or finally closed.
     ended: bool,
 }
@@ -100,7 +100,7 @@ enum Phase {
     Idle,
     Following,
     /// The applier has requested an image, and awaits `NeedHashes`. Earlier messages predate that request, and are ignored.
-    Asked,
+    ImageRequested,
     Resync(Box<Resync>),
     /// The applier waits until the reads of the closed files have ended.
     Releasing(AfterRelease),
@@ -141,7 +141,7 @@ impl Applier {
             damaged: None,
             asleep: None,
             failed: false,
-            continued: false,
+            has_applied: false,
             ended: false,
         }
     }
@@ -153,7 +153,9 @@ impl Applier {
                 Intake::Holding
             }
             Phase::Releasing(_) => Intake::Discarding,
-            Phase::Idle | Phase::Following | Phase::Asked | Phase::Resync(_) => Intake::All,
+            Phase::Idle | Phase::Following | Phase::ImageRequested | Phase::Resync(_) => {
+                Intake::All
+            }
         }
     }
 
@@ -211,7 +213,7 @@ impl Applier {
     /// Runs when the inbox has no more work.
     pub(crate) fn pause(&mut self) {
         if let Some((owner, _)) = &mut self.files {
-            owner.disconnect_if_short();
+            owner.disconnect_if_low_memory();
         }
     }
 
@@ -242,7 +244,7 @@ impl Applier {
     fn publish_phase(&self, copy: &DatabaseCopy) {
         match self.phase {
             Phase::Following => self.publish(copy, Condition::Following),
-            Phase::Idle | Phase::Asked | Phase::Resync(_) | Phase::Releasing(_) => {
+            Phase::Idle | Phase::ImageRequested | Phase::Resync(_) | Phase::Releasing(_) => {
                 self.publish(copy, Condition::Detached)
             }
         }

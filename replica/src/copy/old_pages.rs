@@ -1,7 +1,7 @@
 //! Reads pages directly from the file of a copy that is closed, because it is idle or its content is at no known position.
 
 use tidemark_engine::{OldPages, PageError, PageSource, page_hash};
-use tidemark_host::{DiskFile, DiskPath, if_there};
+use tidemark_host::{DiskFile, DiskPath, if_exists};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 /// The engine's name for a database's main file.
@@ -9,7 +9,7 @@ pub(crate) const MAIN_FILE: &str = "main.db";
 
 /// The pages of the closed database in `directory`. Those that only its WAL holds will be sent again.
 pub(crate) fn of_file(directory: &DiskPath) -> Result<OldPages, PageError> {
-    let Some(mut file) = if_there(directory.join(MAIN_FILE).open())?.map(MainFile) else {
+    let Some(mut file) = if_exists(directory.join(MAIN_FILE).open())?.map(MainFile) else {
         return Ok(OldPages::default());
     };
     let page_count = u32::try_from(file.0.size()? / PAGE_SIZE as u64)?;

@@ -21,7 +21,7 @@ pub(crate) struct Resync {
 
 /// The state of an interrupted resync, kept so that the next attempt need not read any file again.
 #[derive(Debug)]
-pub(crate) struct Paused {
+pub(crate) struct PausedResync {
     pub(crate) receiver: ImageReceiver,
     /// The local pages and their hashes. Kept only for a damaged copy, because that does not change meanwhile.
     pub(crate) old: Option<OldPages>,
@@ -51,9 +51,9 @@ impl Resync {
         Ok(())
     }
 
-    pub(crate) fn pause(self) -> Paused {
+    pub(crate) fn pause(self) -> PausedResync {
         let mut receiver = self.receiver;
         let old = Some(receiver.take_old()).filter(|_| self.was_damaged);
-        Paused { receiver, old }
+        PausedResync { receiver, old }
     }
 }

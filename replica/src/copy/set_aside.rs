@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use tidemark_catalogue::Catalogue;
-use tidemark_catalogue::epoch_ends::{AncestryQuery, Fate};
+use tidemark_catalogue::epoch_ends::{AncestryQuery, RestoreOutcome};
 use tidemark_engine::{ImageReceiver, Prepared};
 use tidemark_host::DiskPath;
 use tidemark_protocol::{Epoch, LocalId, Position, Seq};
@@ -42,11 +42,11 @@ impl Restore {
             return Outcome::Covered;
         }
         let is_listed = database == LocalId::CATALOGUE || self.catalogue.get(database).is_some();
-        if !is_listed || self.catalogue.fate(database, position) != Fate::Kept {
+        if !is_listed || self.catalogue.fate(database, position) != RestoreOutcome::Kept {
             return Outcome::SetAside;
         }
-        let question = self.catalogue.ancestry_query(database, position);
-        question.map_or(Outcome::Covered, Outcome::Unproved)
+        let query = self.catalogue.ancestry_query(database, position);
+        query.map_or(Outcome::Covered, Outcome::Unproved)
     }
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn is_superseded(directory: &DiskPath) -> bool {
 }
 
 /// Durably removes the `superseded` marker, after an image from the source has replaced the copy.
-pub(crate) fn replaced(directory: &DiskPath) -> io::Result<()> {
+pub(crate) fn clear_superseded(directory: &DiskPath) -> io::Result<()> {
     match directory.join(SUPERSEDED).remove_file() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| directory.sync()),

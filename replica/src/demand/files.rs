@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_directory::{ClusterSettings, Listing};
 use tidemark_engine::{Finding, ImageReceiver};
 use tidemark_host::data_directory::DATABASES;
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::checked_json::{decode, encode};
 use tidemark_protocol::{LocalId, PAGE_SIZE};
 
@@ -57,7 +57,7 @@ pub(super) fn load_all(state: &ReplicaState) -> io::Result<Vec<(LocalId, Option<
                 || Some(listing.cluster) != state.cluster()
         };
         if stored.take_if(is_unusable).is_some() {
-            if_there(path.remove_file())?;
+            if_exists(path.remove_file())?;
         }
         if state.copy(id).is_none() {
             found.push((id, stored));
@@ -65,11 +65,11 @@ pub(super) fn load_all(state: &ReplicaState) -> io::Result<Vec<(LocalId, Option<
     }
     for path in state.resources.directory.list()? {
         if path.extension().is_some_and(|it| it == DELETED) {
-            if_there(path.remove_dir_all())?;
+            if_exists(path.remove_dir_all())?;
         }
     }
     if whole_cell.is_some() {
-        if_there(state.config.directory.join(SETTINGS).remove_file())?;
+        if_exists(state.config.directory.join(SETTINGS).remove_file())?;
     }
     Ok(found)
 }
@@ -89,16 +89,16 @@ pub(super) fn remove(state: &ReplicaState, id: LocalId) {
     state.copy_set.on_files([id], |[directory]| {
         // The directory is renamed first, so that a crash cannot leave half a copy.
         let deleted = directory.with_extension(DELETED);
-        if_there(deleted.remove_dir_all())?;
-        if_there(directory.rename(&deleted))?;
-        if_there(deleted.remove_dir_all()).map(drop)
+        if_exists(deleted.remove_dir_all())?;
+        if_exists(directory.rename(&deleted))?;
+        if_exists(deleted.remove_dir_all()).map(drop)
     });
 }
 
 /// Reuses the pages of a moved database as a partial image under its new local id, and removes its other files.
 ///
 /// The pages get no position, because the new cell's history lacks the states before the move.
-pub(super) fn pass_on(state: &ReplicaState, from: LocalId, to: LocalId) {
+pub(super) fn reuse_pages(state: &ReplicaState, from: LocalId, to: LocalId) {
     state.copy_set.on_files([from, to], |[from, to]| {
         let has_pages = |path: &DiskPath| path.size().is_ok_and(|size| size > PAGE_SIZE as u64);
         let pages = [from.join(MAIN_FILE), ImageReceiver::path_in(&from)];
@@ -162,7 +162,7 @@ pub fn is_stored_file(bytes: &[u8]) -> bool {
 }
 
 fn load<T: DeserializeOwned>(path: &DiskPath) -> io::Result<Option<T>> {
-    let Some(bytes) = if_there(path.read())? else {
+    let Some(bytes) = if_exists(path.read())? else {
         return Ok(None);
     };
     let decoded = decode(MAGIC, &bytes);

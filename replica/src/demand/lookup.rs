@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout};
 
 use super::files;
 use super::misses::reads_for;
-use super::placing::{self, Want, place};
-use super::table::{Held, Table};
+use super::placing::{self, FetchPolicy, apply_listing};
+use super::table::{OnDemandCopy, Table};
 use crate::copy::DatabaseCopy;
 use crate::state::ReplicaState;
 
@@ -27,7 +27,7 @@ pub(super) const LOOKUPS_MAX: usize = 16;
 
 /// A guard that keeps a copy from eviction. It is still removed if its database is deleted, moved or recovered.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct CopyGuard {
     pub(crate) copy: Arc<DatabaseCopy>,
     pub(crate) jurisdiction: Option<String>,
     _keeper: Option<Arc<()>>,
@@ -61,10 +61,10 @@ async fn for_reads(state: &Arc<ReplicaState>, name: String) {
     let fetched = fetch(state, &name, |listing| {
         needed = reads_for(listing.file_size);
         if misses.lock().reads(&name) >= needed {
-            return Want::IfRoom;
+            return FetchPolicy::IfSpace;
         }
         pause = Duration::ZERO;
-        Want::IfCheap
+        FetchPolicy::IfCheap
     });
     match fetched.await {
         Ok(true) => misses.lock().forget(&name),
@@ -76,7 +76,7 @@ async fn for_reads(state: &Arc<ReplicaState>, name: String) {
 pub(super) async fn fetch(
     state: &Arc<ReplicaState>,
     name: &str,
-    want: impl FnOnce(&Listing) -> Want,
+    want: impl FnOnce(&Listing) -> FetchPolicy,
 ) -> Result<bool, Failure> {
     let listing = find(state, name).await?;
     let copy = {
@@ -86,11 +86,11 @@ pub(super) async fn fetch(
             .find(name)
             .filter(|held| Some(held.listing.entry.uuid) != uuid)
         {
-            table.doubt(other.id());
+            table.mark_stale(other.id());
         }
         listing.and_then(|listing| {
             let (id, want) = (listing.entry.id, want(&listing));
-            place(state, table, listing, want);
+            apply_listing(state, table, listing, want);
             state.copy(id)
         })
     };
@@ -114,7 +114,7 @@ async fn check(state: &Arc<ReplicaState>, uuid: DatabaseId) {
     let table = &mut *state.demand.table.write();
     table.checks.end(uuid);
     match found {
-        Ok(Some(listing)) => place(state, table, listing, Want::No),
+        Ok(Some(listing)) => apply_listing(state, table, listing, FetchPolicy::No),
         Ok(None) => {
             if was_connected
                 && state.own.is_connected()
@@ -131,14 +131,14 @@ async fn check(state: &Arc<ReplicaState>, uuid: DatabaseId) {
 
 /// Handles a lookup that found no database. Removes the copy only once its stream has reported `Dropped`, or its cell is gone.
 fn on_unknown(state: &Arc<ReplicaState>, table: &mut Table, uuid: DatabaseId) {
-    let id = table.of_uuid(uuid).map(Held::id);
+    let id = table.of_uuid(uuid).map(OnDemandCopy::id);
     let Some((id, held)) = id.and_then(|id| Some((id, table.get_mut(id)?))) else {
         return;
     };
     if held.was_dropped || !state.has_cell(held.listing.cell) {
         placing::remove(state, table, id);
     } else if held.followed.is_none() {
-        held.is_doubted = true;
+        held.is_stale = true;
         // Resume the copy to get the stream's verdict, and mark it as read so that it is not paused again before that arrives.
         held.read.set(Instant::now());
         placing::follow(state, held);
@@ -150,7 +150,7 @@ pub(crate) async fn keep(
     state: &Arc<ReplicaState>,
     cell: CellId,
     id: LocalId,
-) -> Result<Option<Kept>, Failure> {
+) -> Result<Option<CopyGuard>, Failure> {
     if state.own.holds_catalogue && cell == state.cell_of(&state.own) {
         let catalogue = state.catalogue().ok_or_else(starting)?;
         let entry = catalogue.get(id);
@@ -158,7 +158,7 @@ pub(crate) async fn keep(
             .copy(id)
             .filter(|_| entry.is_some() || id == LocalId::CATALOGUE);
         let jurisdiction = entry.and_then(|entry| entry.jurisdiction.clone());
-        return Ok(copy.map(|copy| Kept {
+        return Ok(copy.map(|copy| CopyGuard {
             copy,
             jurisdiction,
             _keeper: None,
@@ -171,7 +171,7 @@ pub(crate) async fn keep(
         let held = table
             .get(id)
             .filter(|held| held.listing.cell == cell && held.is_expected())?;
-        Some(Kept {
+        Some(CopyGuard {
             copy: Arc::clone(&held.followed.as_ref()?.copy),
             jurisdiction: held.listing.entry.jurisdiction.clone(),
             _keeper: Some(Arc::clone(&held.keepers)),
@@ -187,7 +187,7 @@ pub(crate) async fn keep(
     };
     let listing = accepted(state, *listing)?;
     let table = &mut *state.demand.table.write();
-    place(state, table, listing, Want::Always);
+    apply_listing(state, table, listing, FetchPolicy::Always);
     Ok(kept(table))
 }
 

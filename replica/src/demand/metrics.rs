@@ -7,7 +7,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::Counter;
 use tidemark_host::Scrape;
 
-use super::table::Held;
+use super::table::OnDemandCopy;
 use crate::state::ReplicaState;
 
 #[derive(Debug, Default)]
@@ -45,8 +45,12 @@ impl Collector for DemandCollector {
             out.put(name, help, counter)?;
         }
         let table = state.demand.table.read();
-        let count = |test: fn(&&Held) -> bool| Some(table.all().filter(test).count() as u64);
-        let pinned = table.all().filter(|held| held.must_stay()).map(Held::bytes);
+        let count =
+            |test: fn(&&OnDemandCopy) -> bool| Some(table.all().filter(test).count() as u64);
+        let pinned = table
+            .all()
+            .filter(|held| held.must_stay())
+            .map(OnDemandCopy::bytes);
         #[rustfmt::skip]
         let gauges = [
             ("copies_serving", "Copies on demand that answer reads", count(|held| held.serves())),

@@ -28,7 +28,7 @@ struct Count {
     reads: u64,
     /// The read count and the time that must both be reached before the next lookup.
     next: (u64, Instant),
-    is_asked: bool,
+    is_queued: bool,
 }
 
 /// Returns how many reads make a database of this size worth fetching.
@@ -50,9 +50,9 @@ impl Misses {
         }
         count.reads += 1;
         let is_due =
-            has_room && !count.is_asked && count.reads >= count.next.0 && now >= count.next.1;
+            has_room && !count.is_queued && count.reads >= count.next.0 && now >= count.next.1;
         if is_due {
-            count.is_asked = true;
+            count.is_queued = true;
             self.queue.push_back(name.to_owned());
         }
         is_due
@@ -70,7 +70,7 @@ impl Misses {
     /// Defers the name's next lookup until it has had `reads` reads and `pause` has passed.
     pub(super) fn postpone(&mut self, name: &str, reads: u64, now: Instant, pause: Duration) {
         let count = self.of(name, now);
-        (count.next, count.is_asked) = ((reads, now + pause), false);
+        (count.next, count.is_queued) = ((reads, now + pause), false);
     }
 
     pub(super) fn forget(&mut self, name: &str) {
@@ -87,7 +87,7 @@ impl Misses {
             since: now,
             reads: 0,
             next: (1, now),
-            is_asked: false,
+            is_queued: false,
         })
     }
 }

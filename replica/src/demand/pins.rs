@@ -10,8 +10,8 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{CatalogueEntry, Failure};
 
 use super::lookup::{LOOKUP_WAIT, LOOKUPS_MAX, RETRY_PAUSE, directory, fetch};
-use super::placing::Want;
-use super::table::Held;
+use super::placing::FetchPolicy;
+use super::table::OnDemandCopy;
 use super::upkeep::lookup_interval;
 use crate::state::ReplicaState;
 
@@ -23,7 +23,7 @@ pub(super) fn is_pinned(pins: &[String], entry: &CatalogueEntry) -> bool {
 }
 
 /// Looks the pins up periodically, because matching databases may be created later.
-pub(super) async fn keep_pins(state: &Arc<ReplicaState>) -> Infallible {
+pub(super) async fn poll_pins(state: &Arc<ReplicaState>) -> Infallible {
     let every = lookup_interval(state);
     let mut backoff = Backoff::new(RETRY_PAUSE.min(every), every);
     while !state.config.pins.is_empty() {
@@ -79,9 +79,9 @@ async fn fetch_missing(state: &Arc<ReplicaState>, name: String) -> Result<(), Fa
             .table
             .read()
             .find(&name)
-            .is_some_and(Held::is_expected)
+            .is_some_and(OnDemandCopy::is_expected)
     {
         return Ok(());
     }
-    fetch(state, &name, |_| Want::Always).await.map(drop)
+    fetch(state, &name, |_| FetchPolicy::Always).await.map(drop)
 }

@@ -8,26 +8,26 @@ use tidemark_protocol::{CatalogueEntry, DatabaseId, LocalId};
 use tokio::time::Instant;
 
 use super::files::{self, StoredListing};
-use super::table::{Followed, Held, Leftover, Table};
+use super::table::{ActiveCopy, Leftover, OnDemandCopy, Table};
 use crate::state::ReplicaState;
 
 /// The condition under which the replica starts replicating a database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Want {
+pub(super) enum FetchPolicy {
     /// Do not start replicating. An existing copy stays as it is.
     No,
     /// Replicate only if files of the database are already here, and the disk budget allows it.
     IfCheap,
-    IfRoom,
+    IfSpace,
     Always,
 }
 
 /// Adds, updates or removes the local copy of a database according to a fresh listing.
-pub(super) fn place(
+pub(super) fn apply_listing(
     state: &Arc<ReplicaState>,
     table: &mut Table,
     listing: Listing,
-    mut want: Want,
+    mut want: FetchPolicy,
 ) {
     let CatalogueEntry {
         id, uuid, moves, ..
@@ -55,7 +55,7 @@ pub(super) fn place(
             return files::remove(state, id);
         }
         if let Some(before) = before {
-            files::pass_on(state, before.id, id);
+            files::reuse_pages(state, before.id, id);
         }
         if has_files || before.is_some() {
             table.leftovers.insert(
@@ -82,19 +82,21 @@ pub(super) fn place(
             let is_changed = renew(&mut held, listing);
             (held, is_changed)
         }
-        None => (Held::new(listing, &state.config.pins), true),
+        None => (OnDemandCopy::new(listing, &state.config.pins), true),
     };
     let is_cheap = has_files || before.is_some();
     if held.must_stay() {
-        want = Want::Always;
-    } else if before.is_some_and(|it| it.was_followed) || (is_cheap && want == Want::IfCheap) {
-        want = want.max(Want::IfRoom);
+        want = FetchPolicy::Always;
+    } else if before.is_some_and(|it| it.was_followed) || (is_cheap && want == FetchPolicy::IfCheap)
+    {
+        want = want.max(FetchPolicy::IfSpace);
     }
     let bytes = held.bytes().max(held.expected_bytes());
     let follows = was_followed
-        || (want >= Want::IfRoom && (make_room(state, table, bytes) || want == Want::Always));
+        || (want >= FetchPolicy::IfSpace
+            && (evict_for(state, table, bytes) || want == FetchPolicy::Always));
     match before {
-        Some(before) if follows => files::pass_on(state, before.id, id),
+        Some(before) if follows => files::reuse_pages(state, before.id, id),
         Some(_) | None => _ = discard_former(),
     }
     if follows && !was_followed {
@@ -115,7 +117,7 @@ pub(super) fn place(
 }
 
 /// Replaces a copy's listing with a newer one. Returns whether the change affects reads.
-fn renew(held: &mut Held, mut listing: Listing) -> bool {
+fn renew(held: &mut OnDemandCopy, mut listing: Listing) -> bool {
     let old = &held.listing;
     let is_changed = (&old.entry, old.origin, &old.epoch_ends, old.position.epoch)
         != (
@@ -128,10 +130,10 @@ fn renew(held: &mut Held, mut listing: Listing) -> bool {
         // Keep the old catalogue position: the stream may have yet to check that the cell still has that state.
         listing.catalogue = old.catalogue;
     }
-    if let Some(followed) = held.followed.as_mut().filter(|_| held.is_doubted) {
-        followed.has_arrived = false.into();
+    if let Some(followed) = held.followed.as_mut().filter(|_| held.is_stale) {
+        followed.is_caught_up = false.into();
     }
-    (held.is_doubted, held.was_dropped) = (false, false);
+    (held.is_stale, held.was_dropped) = (false, false);
     (held.listing, held.checked) = (listing, Instant::now());
     is_changed
 }
@@ -152,7 +154,7 @@ fn take_former(
     }
     let Some(id) = table
         .of_uuid(entry.uuid)
-        .map(Held::id)
+        .map(OnDemandCopy::id)
         .filter(|id| *id != entry.id)
     else {
         return leftover;
@@ -168,10 +170,10 @@ fn take_former(
 }
 
 /// Evicts unused copies until `bytes` more fit the disk budget. Evicts none and returns false if that would not be enough.
-fn make_room(state: &ReplicaState, table: &mut Table, bytes: u64) -> bool {
+fn evict_for(state: &ReplicaState, table: &mut Table, bytes: u64) -> bool {
     let budget = state.config.copies_disk.unwrap_or(u64::MAX);
     let mut lacking = table.bytes().saturating_add(bytes).saturating_sub(budget);
-    let (mut going, mut seen) = (Vec::new(), 0);
+    let (mut victims, mut seen) = (Vec::new(), 0);
     while lacking > 0 {
         let Some(id) = table.unused.get(seen) else {
             state.metrics().demand.no_room.inc();
@@ -183,11 +185,11 @@ fn make_room(state: &ReplicaState, table: &mut Table, bytes: u64) -> bool {
             .filter(|held| !held.is_used(state.config.databases.idle_wait))
         {
             lacking = lacking.saturating_sub(held.bytes());
-            going.push(*id);
+            victims.push(*id);
         }
     }
     table.unused.drain(..seen);
-    for id in going {
+    for id in victims {
         state.metrics().demand.evicted.inc();
         remove(state, table, id);
     }
@@ -195,12 +197,12 @@ fn make_room(state: &ReplicaState, table: &mut Table, bytes: u64) -> bool {
 }
 
 /// Starts replicating a copy. It stays paused if its cell is not known here.
-pub(super) fn follow(state: &Arc<ReplicaState>, held: &mut Held) {
+pub(super) fn follow(state: &Arc<ReplicaState>, held: &mut OnDemandCopy) {
     let (id, listing) = (held.id(), &held.listing);
     let known = state.key_and_region().zip(state.stream(listing.cell));
     held.followed = known.map(|((key, region), stream)| {
         let origin = listing.origin.map(|origin| (id, origin));
-        Followed {
+        ActiveCopy {
             copy: state.copy_set.add(&stream, id, true),
             catalogue: Arc::new(Catalogue::for_reads(
                 key,
@@ -209,19 +211,19 @@ pub(super) fn follow(state: &Arc<ReplicaState>, held: &mut Held) {
                 &listing.epoch_ends,
             )),
             stream,
-            has_arrived: false.into(),
+            is_caught_up: false.into(),
         }
     });
 }
 
-pub(super) fn pause(state: &ReplicaState, held: &mut Held) {
+pub(super) fn pause(state: &ReplicaState, held: &mut OnDemandCopy) {
     (held.paused_ms, held.checked) = (state.environment.clock.unix_ms(), Instant::now());
     store(state, held, Some(held.paused_ms));
     held.followed = None;
 }
 
 /// Closes a copy, and writes its listing.
-fn store(state: &ReplicaState, held: &Held, paused_ms: Option<u64>) {
+fn store(state: &ReplicaState, held: &OnDemandCopy, paused_ms: Option<u64>) {
     state.copy_set.close(held.id());
     files::store(
         state,
@@ -240,16 +242,16 @@ pub(super) fn remove(state: &ReplicaState, table: &mut Table, id: LocalId) {
 }
 
 /// Prepares for a database that was added to the replica's catalogue. Reuses its pages from an earlier local id, if any.
-pub(crate) fn arriving(state: &ReplicaState, entry: &CatalogueEntry) {
+pub(crate) fn on_listed(state: &ReplicaState, entry: &CatalogueEntry) {
     let table = &mut *state.demand.table.write();
     if let Some(before) = take_former(state, table, entry) {
-        files::pass_on(state, before.id, entry.id);
+        files::reuse_pages(state, before.id, entry.id);
     }
     table.leftovers.remove(&entry.uuid);
 }
 
 /// Closes a copy that the replica's catalogue no longer lists, and queues a lookup to see if it was deleted or has moved.
-pub(crate) fn departed(state: &ReplicaState, id: LocalId, uuid: DatabaseId) {
+pub(crate) fn on_unlisted(state: &ReplicaState, id: LocalId, uuid: DatabaseId) {
     let table = &mut *state.demand.table.write();
     if !state.copy_set.close(id) {
         return;
@@ -264,6 +266,6 @@ pub(crate) fn departed(state: &ReplicaState, id: LocalId, uuid: DatabaseId) {
     if let Some(older) = older.filter(|older| older.id != id) {
         files::remove(state, older.id);
     }
-    table.checks.urgently(uuid);
+    table.checks.push_urgent(uuid);
     state.demand.work.notify_one();
 }

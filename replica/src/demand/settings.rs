@@ -22,7 +22,7 @@ use crate::state::ReplicaState;
 /// The timeout of the long poll. It is longer than the time for which a leader holds the request.
 const POLL_WAIT: Duration = Duration::from_secs(10);
 /// How often the poll checks that its node is still the stream's leader.
-const LEADER_LOOK_EVERY: Duration = Duration::from_millis(200);
+const LEADER_POLL_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
 pub(crate) struct Settings {
@@ -64,7 +64,7 @@ pub(super) fn adopt(state: &ReplicaState, mut settings: ClusterSettings) {
     state.demand.work.notify_one();
 }
 
-pub(super) async fn keep_settings(state: &Arc<ReplicaState>) -> Infallible {
+pub(super) async fn poll_settings(state: &Arc<ReplicaState>) -> Infallible {
     let (config, settings) = (&state.config, &state.demand.settings);
     // Use a separate `Directory`: the node's own needs the cell's number, which is not known at first.
     let client = Directory::new(
@@ -81,7 +81,7 @@ pub(super) async fn keep_settings(state: &Arc<ReplicaState>) -> Infallible {
     };
     loop {
         let Some(url) = leader() else {
-            sleep(LEADER_LOOK_EVERY).await;
+            sleep(LEADER_POLL_EVERY).await;
             continue;
         };
         client.seed(CellId::HOME, vec![url.clone()]);
@@ -92,7 +92,7 @@ pub(super) async fn keep_settings(state: &Arc<ReplicaState>) -> Infallible {
         };
         let replaced = async {
             while leader().as_ref() == Some(&url) {
-                sleep(LEADER_LOOK_EVERY).await;
+                sleep(LEADER_POLL_EVERY).await;
             }
         };
         let answer = tokio::select! {

@@ -18,7 +18,7 @@ use crate::metrics::Age;
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    held: BTreeMap<LocalId, Box<Held>>,
+    held: BTreeMap<LocalId, Box<OnDemandCopy>>,
     by_uuid: BTreeMap<DatabaseId, LocalId>,
     by_name: BTreeMap<String, LocalId>,
     /// The total size on disk of the copies in `held`.
@@ -27,15 +27,15 @@ pub(super) struct Table {
     pub(super) unused: VecDeque<LocalId>,
     /// The files that have no listing, keyed by UUID, or by the local id if the UUID is unknown.
     pub(super) leftovers: BTreeMap<DatabaseId, Leftover>,
-    pub(super) checks: Checks,
+    pub(super) checks: RefreshQueue,
 }
 
 /// A copy on demand.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct OnDemandCopy {
     pub(super) listing: Listing,
     /// The replication state, or `None` while the copy is paused.
-    pub(super) followed: Option<Followed>,
+    pub(super) followed: Option<ActiveCopy>,
     /// When the copy was last paused, in milliseconds since 1970.
     pub(super) paused_ms: u64,
     pub(super) read: Age,
@@ -47,7 +47,7 @@ pub(super) struct Held {
     /// A reference count: each child replica that follows the copy holds a clone.
     pub(super) keepers: Arc<()>,
     /// Whether the listing seems to be out of date.
-    pub(super) is_doubted: bool,
+    pub(super) is_stale: bool,
     /// Whether an accepted source has sent `Dropped` since the listing was fetched.
     pub(super) was_dropped: bool,
     /// The status of the copy when its files were last measured. The inner `None` stands for a paused one.
@@ -56,12 +56,12 @@ pub(super) struct Held {
 }
 
 #[derive(Debug)]
-pub(super) struct Followed {
+pub(super) struct ActiveCopy {
     pub(super) copy: Arc<DatabaseCopy>,
     pub(super) catalogue: Arc<Catalogue>,
     pub(super) stream: StreamUse,
     /// Whether the copy has reached the position in its listing.
-    pub(super) has_arrived: AtomicBool,
+    pub(super) is_caught_up: AtomicBool,
 }
 
 /// Files that neither a listing nor the catalogue accounts for.
@@ -74,7 +74,7 @@ pub(super) struct Leftover {
 
 /// The queue of UUIDs whose listings must be refreshed. Each is in it at most twice, so the copies on disk bound its size.
 #[derive(Debug, Default)]
-pub(super) struct Checks {
+pub(super) struct RefreshQueue {
     urgent: BTreeSet<DatabaseId>,
     routine: BTreeSet<DatabaseId>,
     running: BTreeSet<DatabaseId>,
@@ -82,7 +82,7 @@ pub(super) struct Checks {
     last: Option<DatabaseId>,
 }
 
-impl Held {
+impl OnDemandCopy {
     /// Returns a paused copy.
     pub(super) fn new(listing: Listing, pins: &[String]) -> Self {
         Self {
@@ -95,7 +95,7 @@ impl Held {
             added: Instant::now(),
             checked: Instant::now(),
             keepers: Arc::default(),
-            is_doubted: false,
+            is_stale: false,
             was_dropped: false,
             measured: None,
         }
@@ -117,22 +117,22 @@ impl Held {
 
     /// Whether the copy serves reads, or will once it has reached its listing's position.
     pub(super) fn is_expected(&self) -> bool {
-        self.followed.is_some() && !self.is_doubted
+        self.followed.is_some() && !self.is_stale
     }
 
     pub(super) fn serves(&self) -> bool {
-        let Some(followed) = self.followed.as_ref().filter(|_| !self.is_doubted) else {
+        let Some(followed) = self.followed.as_ref().filter(|_| !self.is_stale) else {
             return false;
         };
-        if followed.has_arrived.load(Ordering::Relaxed) {
+        if followed.is_caught_up.load(Ordering::Relaxed) {
             return true;
         }
         let position = followed.copy.with_status(|status| status.position);
-        let has_arrived = position.is_some_and(|at| at.reached(&self.listing.position));
+        let is_caught_up = position.is_some_and(|at| at.reached(&self.listing.position));
         followed
-            .has_arrived
-            .fetch_or(has_arrived, Ordering::Relaxed);
-        has_arrived
+            .is_caught_up
+            .fetch_or(is_caught_up, Ordering::Relaxed);
+        is_caught_up
     }
 
     /// Whether a pin or a child replica needs the copy, whatever the disk budget.
@@ -147,28 +147,28 @@ impl Held {
 }
 
 impl Table {
-    pub(super) fn get(&self, id: LocalId) -> Option<&Held> {
+    pub(super) fn get(&self, id: LocalId) -> Option<&OnDemandCopy> {
         self.held.get(&id).map(|held| &**held)
     }
 
-    pub(super) fn get_mut(&mut self, id: LocalId) -> Option<&mut Held> {
+    pub(super) fn get_mut(&mut self, id: LocalId) -> Option<&mut OnDemandCopy> {
         self.held.get_mut(&id).map(|held| &mut **held)
     }
 
-    pub(super) fn of_uuid(&self, uuid: DatabaseId) -> Option<&Held> {
+    pub(super) fn of_uuid(&self, uuid: DatabaseId) -> Option<&OnDemandCopy> {
         self.get(*self.by_uuid.get(&uuid)?)
     }
 
-    pub(super) fn find(&self, name_or_id: &str) -> Option<&Held> {
+    pub(super) fn find(&self, name_or_id: &str) -> Option<&OnDemandCopy> {
         let by_uuid = name_or_id.parse().ok().and_then(|uuid| self.of_uuid(uuid));
         by_uuid.or_else(|| self.get(*self.by_name.get(name_or_id)?))
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Held> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &OnDemandCopy> {
         self.held.values().map(|held| &**held)
     }
 
-    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Held> {
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut OnDemandCopy> {
         self.held.values_mut().map(|held| &mut **held)
     }
 
@@ -177,17 +177,17 @@ impl Table {
     }
 
     /// Adds a copy with a new local id and UUID. Another copy with the same name loses it, and is revalidated.
-    pub(super) fn insert(&mut self, held: Held) {
+    pub(super) fn insert(&mut self, held: OnDemandCopy) {
         let entry = &held.listing.entry;
         self.by_uuid.insert(entry.uuid, entry.id);
         if let Some(former) = self.by_name.insert(entry.name.clone(), entry.id) {
-            self.doubt(former);
+            self.mark_stale(former);
         }
         self.bytes += held.bytes;
         self.held.insert(entry.id, Box::new(held));
     }
 
-    pub(super) fn remove(&mut self, id: LocalId) -> Option<Held> {
+    pub(super) fn remove(&mut self, id: LocalId) -> Option<OnDemandCopy> {
         let held = self.held.remove(&id)?;
         let entry = &held.listing.entry;
         self.by_uuid.remove(&entry.uuid);
@@ -199,10 +199,10 @@ impl Table {
     }
 
     /// Stops a copy from serving reads until its listing has been refreshed.
-    pub(super) fn doubt(&mut self, id: LocalId) {
+    pub(super) fn mark_stale(&mut self, id: LocalId) {
         if let Some(held) = self.held.get_mut(&id) {
-            held.is_doubted = true;
-            self.checks.routinely(held.listing.entry.uuid);
+            held.is_stale = true;
+            self.checks.push_routine(held.listing.entry.uuid);
         }
     }
 
@@ -219,12 +219,12 @@ impl Table {
     }
 }
 
-impl Checks {
-    pub(super) fn urgently(&mut self, uuid: DatabaseId) {
+impl RefreshQueue {
+    pub(super) fn push_urgent(&mut self, uuid: DatabaseId) {
         self.urgent.insert(uuid);
     }
 
-    pub(super) fn routinely(&mut self, uuid: DatabaseId) {
+    pub(super) fn push_routine(&mut self, uuid: DatabaseId) {
         if !self.running.contains(&uuid) {
             self.routine.insert(uuid);
         }

@@ -12,7 +12,7 @@ use tidemark_protocol::{LocalId, Seq};
 use tokio::time::{Instant, sleep};
 
 use super::files::{self, StoredListing};
-use super::table::{Held, Leftover, Table};
+use super::table::{Leftover, OnDemandCopy, Table};
 use super::{lookup, pins, placing, settings};
 use crate::config::SUCCESSOR_WAIT;
 use crate::copy_status::{Condition, Status};
@@ -69,15 +69,15 @@ pub(crate) async fn run(state: Arc<ReplicaState>) {
         }
         tokio::select! {
             biased;
-            never = keep_up(state) => never,
+            never = maintain(state) => never,
             never = lookup::serve(state) => never,
-            never = pins::keep_pins(state) => never,
+            never = pins::poll_pins(state) => never,
         }
     };
     tokio::select! {
         biased;
         () = state.stop.cancelled() => {}
-        never = settings::keep_settings(state), if !state.own.holds_catalogue => match never {},
+        never = settings::poll_settings(state), if !state.own.holds_catalogue => match never {},
         never = copies => match never {},
     }
 }
@@ -105,7 +105,7 @@ async fn load(state: &Arc<ReplicaState>) -> io::Result<()> {
                 });
             continue;
         };
-        if let Some(earlier) = table.of_uuid(listing.entry.uuid).map(Held::id) {
+        if let Some(earlier) = table.of_uuid(listing.entry.uuid).map(OnDemandCopy::id) {
             placing::remove(state, table, earlier);
         }
         // The database may have moved into the replica's own cell while it had no catalogue.
@@ -117,7 +117,7 @@ async fn load(state: &Arc<ReplicaState>) -> io::Result<()> {
             files::remove(state, id);
             continue;
         }
-        let mut held = Held::new(listing, &state.config.pins);
+        let mut held = OnDemandCopy::new(listing, &state.config.pins);
         match paused_ms {
             Some(paused_ms) => held.paused_ms = paused_ms,
             None => placing::follow(state, &mut held),
@@ -131,7 +131,7 @@ async fn load(state: &Arc<ReplicaState>) -> io::Result<()> {
     Ok(())
 }
 
-async fn keep_up(state: &Arc<ReplicaState>) -> Infallible {
+async fn maintain(state: &Arc<ReplicaState>) -> Infallible {
     let (mut was_accepted, mut was_over) = (false, false);
     loop {
         if !was_accepted && state.own.is_connected() {
@@ -144,7 +144,7 @@ async fn keep_up(state: &Arc<ReplicaState>) -> Infallible {
         {
             let table = &mut *state.demand.table.write();
             pause_and_check(state, table);
-            let is_over = !keep_budget(state, table);
+            let is_over = !enforce_budget(state, table);
             if is_over && !was_over {
                 tracing::warn!(
                     bytes = table.bytes(),
@@ -161,7 +161,7 @@ async fn keep_up(state: &Arc<ReplicaState>) -> Infallible {
 
 /// Measures the files that may have changed.
 async fn measure(state: &ReplicaState) {
-    let changed = |held: &Held| {
+    let changed = |held: &OnDemandCopy| {
         let status = held.followed.as_ref().map(|it| it.copy.status());
         let receives = |it: &Status| it.condition == Condition::Resyncing || it.position.is_none();
         let is_changed =
@@ -213,7 +213,7 @@ fn pause_and_check(state: &ReplicaState, table: &mut Table) {
                 let position = it.copy.with_status(|status| status.position);
                 let was_recovered =
                     position.is_some_and(|at| at.epoch > held.listing.position.epoch);
-                if held.is_doubted || was_recovered {
+                if held.is_stale || was_recovered {
                     TICK
                 } else {
                     continue;
@@ -230,19 +230,19 @@ fn pause_and_check(state: &ReplicaState, table: &mut Table) {
         due.extend(table.leftovers.keys());
     }
     for uuid in due {
-        table.checks.routinely(uuid);
+        table.checks.push_routine(uuid);
     }
 }
 
 /// Evicts the least recently read copies while their total exceeds the disk budget. Returns whether they fit now.
 ///
 /// Among copies in use the newest is evicted first, so one that is larger than expected displaces no other.
-fn keep_budget(state: &ReplicaState, table: &mut Table) -> bool {
+fn enforce_budget(state: &ReplicaState, table: &mut Table) -> bool {
     let Some(budget) = state.config.copies_disk else {
         return true;
     };
     let (now, in_use) = (Instant::now(), state.config.databases.idle_wait);
-    let rank = |held: &Held| {
+    let rank = |held: &OnDemandCopy| {
         let paused_ms = held.followed.as_ref().map_or(held.paused_ms, |_| u64::MAX);
         let is_used = held.is_used(in_use);
         let added = is_used.then_some(Reverse(held.added));

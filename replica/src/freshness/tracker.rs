@@ -120,7 +120,7 @@ impl FreshnessTracker {
 
     /// Resets the tracker, just before a new subscription to the database.
     pub(crate) fn restart(&mut self, status: &Status, proof: Option<Proof>, gap: bool) {
-        self.look(status, proof); // the last proof of the previous connection
+        self.apply_proof(status, proof); // the last proof of the previous connection
         self.behind(proof);
         self.followed = None;
         self.gap = if gap { Gap::Start } else { Gap::None };
@@ -226,7 +226,7 @@ impl FreshnessTracker {
 
     /// Returns the freshness of a copy with this status. The caller must have read `proof` first.
     pub(crate) fn freshness(&mut self, status: &Status, proof: Option<Proof>) -> CopyFreshness {
-        self.look(status, proof);
+        self.apply_proof(status, proof);
         CopyFreshness {
             complete: self.complete,
             backlog: !self.is_applied(status),
@@ -246,7 +246,7 @@ impl FreshnessTracker {
         both.is_some_and(|((on, at), proof)| on == proof.connection && at < proof.at)
     }
 
-    fn look(&mut self, status: &Status, proof: Option<Proof>) {
+    fn apply_proof(&mut self, status: &Status, proof: Option<Proof>) {
         self.is_refused = self.is_refused && !self.has_received_all(proof);
         let intact = matches!(
             status.condition,

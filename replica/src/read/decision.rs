@@ -123,7 +123,7 @@ pub(crate) fn decide(
 }
 
 /// Returns why `position` does not satisfy a read, if so. With [`OnMiss::Stale`] every position does.
-pub(crate) fn shortfall(
+pub(crate) fn check_position(
     position: Position,
     wanted: Option<Position>,
     on_miss: OnMiss,
@@ -290,13 +290,13 @@ mod tests {
         let behind = Some(Miss::Behind { reached: at(1, 5) });
         let lost = Some(Miss::Lost { reached: at(1, 5) });
         for on_miss in [OnMiss::Forward, OnMiss::Error] {
-            assert_eq!(shortfall(at(1, 5), Some(at(1, 6)), on_miss), behind);
-            assert_eq!(shortfall(at(1, 5), Some(other), on_miss), lost);
-            assert_eq!(shortfall(at(1, 5), Some(at(1, 5)), on_miss), None);
-            assert_eq!(shortfall(at(1, 5), None, on_miss), None);
+            assert_eq!(check_position(at(1, 5), Some(at(1, 6)), on_miss), behind);
+            assert_eq!(check_position(at(1, 5), Some(other), on_miss), lost);
+            assert_eq!(check_position(at(1, 5), Some(at(1, 5)), on_miss), None);
+            assert_eq!(check_position(at(1, 5), None, on_miss), None);
         }
         for wanted in [at(1, 6), other, at(1, 5)] {
-            assert_eq!(shortfall(at(1, 5), Some(wanted), OnMiss::Stale), None);
+            assert_eq!(check_position(at(1, 5), Some(wanted), OnMiss::Stale), None);
         }
     }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tidemark_catalogue::epoch_ends::AncestryQuery;
 use tidemark_engine::claimed_position;
 use tidemark_host::data_directory::{DATABASES, SET_ASIDE};
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::{Epoch, LocalId};
 use tokio::sync::oneshot;
 
@@ -38,10 +38,10 @@ pub(crate) async fn set_aside(
     restore: Restore,
     ancestry: AncestryClient<'_>,
 ) -> io::Result<()> {
-    let _alone = state.setting_aside.lock().await;
+    let _lock = state.setting_aside.lock().await;
     let (restore, stream) = (Arc::new(restore), Arc::clone(stream));
     let held = blocking(state, |state| {
-        if_there(state.config.directory.join(UNFINISHED).remove_dir_all())?;
+        if_exists(state.config.directory.join(UNFINISHED).remove_dir_all())?;
         state.resources.on_disk()
     });
     let mut held = held.await?;

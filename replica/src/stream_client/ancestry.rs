@@ -57,7 +57,7 @@ impl AncestryClient<'_> {
         let io = io.map_err(ConnectionError::Connect)?;
         let url = format!("{}{}", self.upstream.stream_url, ancestry::PATH_SUFFIX);
         let mut request = url.into_client_request()?;
-        let secret = state.config.cluster_secret.shown();
+        let secret = state.config.cluster_secret.auth_header();
         request.headers_mut().extend(secret);
         let limits = WebSocketConfig::default()
             .max_message_size(Some(ancestry::MESSAGE_BYTES_MAX))
@@ -77,8 +77,8 @@ impl AncestryClient<'_> {
             };
             let answers = within(ANSWER_WAIT, "the lookup", round).await??;
             let Some(answers) = answers.filter(|all| all.len() == queries.len()) else {
-                let complaint = "it did not answer every question".to_owned();
-                return Err(ConnectionError::Protocol(complaint));
+                let problem = "it did not answer every question".to_owned();
+                return Err(ConnectionError::Protocol(problem));
             };
             for (query, answer) in queries.iter().zip(answers) {
                 if answer == Lineage::Contains {

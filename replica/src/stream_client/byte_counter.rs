@@ -29,13 +29,13 @@ impl ByteCounter {
         future: F,
     ) -> Result<F::Output, Stalled> {
         let mut future = pin!(future);
-        let mut seen = self.moved();
+        let mut seen = self.total();
         loop {
             tokio::select! {
                 biased;
                 output = &mut future => return Ok(output),
                 () = sleep(limit) => {
-                    let moved = self.moved();
+                    let moved = self.total();
                     if moved == seen {
                         return Err(Stalled);
                     }
@@ -45,7 +45,7 @@ impl ByteCounter {
         }
     }
 
-    pub(crate) fn moved(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 

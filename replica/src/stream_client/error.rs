@@ -141,7 +141,7 @@ impl From<tungstenite::Error> for ConnectionError {
                 status: refusal.status(),
                 text: String::from_utf8_lossy(text).into_owned(),
             };
-            let leader = named(refusal.headers());
+            let leader = parse_leader(refusal.headers());
             return leader.map_or_else(refused, |leader| Self::NotLeading { leader });
         }
         if matches!(error, ConnectionClosed | AlreadyClosed) {
@@ -161,7 +161,7 @@ fn name(database: LocalId) -> String {
 }
 
 /// Parses the leader's address from the headers of a rejected handshake.
-fn named(headers: &HeaderMap) -> Option<Leader> {
+fn parse_leader(headers: &HeaderMap) -> Option<Leader> {
     let text = |name| headers.get(name).map(HeaderValue::to_str)?.ok();
     Some(Leader {
         url: text(LEADER)?.to_owned(),

@@ -9,8 +9,8 @@ use tidemark_protocol::headers::{self, ADVERTISED};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{NodeId, Region, Term};
 use tidemark_replication::stream::{
-    ASKS, CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX,
-    RESUMES, ReplicaMessage, SourceMessage, TOLD_VOTERS, says,
+    CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, HeldState, Introduction, PACKED, PAYLOAD_BYTES_MAX,
+    PROBES, RESUMES, ReplicaMessage, SourceMessage, VOTER_LISTS, has_feature,
 };
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
@@ -45,7 +45,7 @@ pub(super) struct OpenStream {
     /// The time between the source's heartbeats.
     pub(super) heartbeat: Duration,
     /// Whether the source supports freshness probes.
-    pub(super) asks: bool,
+    pub(super) has_probes: bool,
     /// Whether the source may send an image's pages before `ImageBegin`.
     pub(super) resumes: bool,
     /// Whether the source accepts the list of children.
@@ -66,14 +66,14 @@ pub(super) async fn open_stream(
     let (io, read, written) = counted(io.map_err(ConnectionError::Connect)?);
 
     let mut request = source.upstream.stream_url.as_str().into_client_request()?;
-    let secret = state.config.cluster_secret.shown();
+    let secret = state.config.cluster_secret.auth_header();
     request.headers_mut().extend(secret);
     if let Some(url) = &state.config.advertise {
         let url = HeaderValue::from_str(url).map_err(tungstenite::http::Error::from);
         let url = url.map_err(tungstenite::Error::from)?;
         request.headers_mut().insert(ADVERTISED, url);
     }
-    let mut words = vec![TOLD_VOTERS, RESUMES, CELLS];
+    let mut words = vec![VOTER_LISTS, RESUMES, CELLS];
     words.extend(state.config.compress.then_some(PACKED));
     words.extend((!state.config.parents.is_empty()).then_some(CHILD));
     let words = HeaderValue::try_from(words.join(", ")).expect("words are ASCII");
@@ -82,7 +82,7 @@ pub(super) async fn open_stream(
         request.headers_mut().insert(headers::CELL, cell.0.into());
     }
     if let Some(catalogue) = state.catalogue_position(stream) {
-        let holds = HeaderValue::try_from(Holds { catalogue }.text()).expect("plain ASCII");
+        let holds = HeaderValue::try_from(HeldState { catalogue }.text()).expect("plain ASCII");
         request.headers_mut().insert(headers::HOLDS, holds);
     }
     let message_bytes_max = Some(ENVELOPE_BYTES + PAYLOAD_BYTES_MAX);
@@ -94,8 +94,8 @@ pub(super) async fn open_stream(
 
     let features = answer.headers().get(headers::STREAM);
     let features = features.and_then(|features| features.to_str().ok());
-    let [asks, resumes, takes_children] =
-        [ASKS, RESUMES, CHILDREN].map(|word| says(features.unwrap_or_default(), word));
+    let [has_probes, resumes, takes_children] =
+        [PROBES, RESUMES, CHILDREN].map(|word| has_feature(features.unwrap_or_default(), word));
 
     let introduction = answer.headers().get(headers::SOURCE);
     let introduction = introduction.and_then(|text| Introduction::parse(text.as_bytes()));
@@ -154,7 +154,7 @@ pub(super) async fn open_stream(
         socket,
         decoder,
         heartbeat,
-        asks,
+        has_probes,
         resumes,
         takes_children,
         read,
@@ -179,7 +179,7 @@ fn check_role(
 ) -> Result<(), ConnectionError> {
     let parent = introduction.and_then(|source| Some((source.cluster, source.parent?)));
     let upstream = stream.upstream.get().filter(|_| state.cluster().is_none());
-    let complaint = match (source.is_parent, parent) {
+    let problem = match (source.is_parent, parent) {
         (true, None) => "the node is a voter: name it as the upstream, and replicas as parents",
         (false, Some(_)) => {
             "the node is a replica: name it as a parent, and voters as the upstream"
@@ -192,5 +192,5 @@ fn check_role(
         }
         (true, Some(_)) | (false, None) => return Ok(()),
     };
-    Err(ConnectionError::Unsuitable(complaint))
+    Err(ConnectionError::Unsuitable(problem))
 }

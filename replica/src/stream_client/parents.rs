@@ -25,7 +25,7 @@ use super::handshake::{OpenStream, known_cell, open_stream};
 use crate::sources::Source;
 
 /// The delay before the next parent is tried in parallel.
-const ALONE_WAIT: Duration = Duration::from_millis(200);
+const HEAD_START: Duration = Duration::from_millis(200);
 /// The first and the longest pause between two tries of one parent.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 /// The timeout for a parent's next reply to a freshness probe.
@@ -86,7 +86,7 @@ impl StreamClient {
         for (rank, parent) in (0..).zip(parents) {
             tries.push(Box::pin(self.keep_trying(
                 parent,
-                ALONE_WAIT * rank,
+                HEAD_START * rank,
                 failed,
             )));
         }
@@ -128,9 +128,9 @@ impl StreamClient {
     pub(super) async fn unanswered(&self, read: ByteCounter) -> ConnectionError {
         let mut answers = self.stream.probes.answers();
         loop {
-            let before = read.moved();
+            let before = read.total();
             if timeout(ANSWER_WAIT, answers.changed()).await.is_err()
-                && read.moved() - before < BUSY_BYTES
+                && read.total() - before < BUSY_BYTES
             {
                 return ConnectionError::Slow {
                     doing: "the parent's answer to a probe",

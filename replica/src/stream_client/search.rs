@@ -20,7 +20,7 @@ use crate::config::SUCCESSOR_WAIT;
 use crate::sources::Source;
 
 /// The delay before the next node is tried in parallel.
-const ALONE_WAIT: Duration = Duration::from_millis(400);
+const HEAD_START: Duration = Duration::from_millis(400);
 /// Most nodes that are tried at a time.
 const TRIED_MAX: usize = 8;
 /// The longest pause while there are several nodes to try, because one of them may win an election at any time.
@@ -61,7 +61,7 @@ impl StreamClient {
                             (source.clone(), open_stream(state, stream, connector, source).await)
                         });
                     }
-                    pause = ALONE_WAIT;
+                    pause = HEAD_START;
                 }
                 Some((source, outcome)) = tried.next() => {
                     let error = match outcome {
@@ -97,7 +97,7 @@ impl StreamClient {
     ) -> Duration {
         let (state, stream) = (&self.state, &self.stream);
         state.metrics().disconnect(error.reason());
-        let several = stream.sources.several();
+        let several = stream.sources.has_several();
         let pause_max = if several {
             state.config.backoff_max.min(SEARCH_PAUSE_MAX)
         } else {

@@ -38,7 +38,7 @@ pub(super) struct SourceCatalogue {
     pub(super) continues: bool,
 }
 
-struct Fetched {
+struct CatalogueImage {
     position: Position,
     page_count: u32,
     pages: Vec<Pages>,
@@ -73,7 +73,7 @@ async fn fetch(
     socket: &mut Socket,
     decoder: &mut Decoder,
     disputed: Option<(LocalId, Position)>,
-) -> Result<Fetched, ConnectionError> {
+) -> Result<CatalogueImage, ConnectionError> {
     // The source answers in order. So if it needs hashes for the disputed database, it asks before the catalogue's image ends.
     let disputed = disputed.map(|(database, position)| (database, Some(position)));
     let asked = || disputed.into_iter().chain([(CATALOGUE, None)]);
@@ -98,7 +98,7 @@ async fn fetch(
             SourceMessage::Dropped { database } | SourceMessage::NotYet { database }
                 if database == CATALOGUE =>
             {
-                return Err(broken("it does not send its catalogue"));
+                return Err(protocol_error("it does not send its catalogue"));
             }
             SourceMessage::NeedHashes { .. }
             | SourceMessage::Dropped { .. }
@@ -111,13 +111,14 @@ async fn fetch(
             SourceMessage::Pages { pages, .. } => {
                 count += pages.iter().count();
                 if count > PAGES_MAX as usize {
-                    return Err(broken("its catalogue is larger than 256 MiB"));
+                    return Err(protocol_error("its catalogue is larger than 256 MiB"));
                 }
                 all.push(pages);
             }
             SourceMessage::ImageEnd { .. } => {
                 let begun = begun.filter(|(_, page_count)| (1..=PAGES_MAX).contains(page_count));
-                break begun.ok_or_else(|| broken("the image of its catalogue has no size"))?;
+                break begun
+                    .ok_or_else(|| protocol_error("the image of its catalogue has no size"))?;
             }
             SourceMessage::Heartbeat { stamp, .. } => {
                 send(socket, ReplicaMessage::Echo { stamp }).await?;
@@ -125,14 +126,14 @@ async fn fetch(
             SourceMessage::Voters { voters } => decoder.voters = Some(voters),
             SourceMessage::Transaction { .. } | SourceMessage::Current { .. } => {}
             SourceMessage::Welcome { .. } | SourceMessage::Packed { .. } => {
-                return Err(broken("a message came out of turn"));
+                return Err(protocol_error("a message came out of turn"));
             }
         }
     };
     for (database, _) in asked() {
         send(socket, ReplicaMessage::Unfollow { database }).await?;
     }
-    Ok(Fetched {
+    Ok(CatalogueImage {
         position,
         page_count,
         pages: all,
@@ -144,8 +145,8 @@ async fn send(socket: &mut Socket, message: ReplicaMessage) -> Result<(), Connec
     Ok(socket.send(Message::Binary(message.encode())).await?)
 }
 
-fn broken(complaint: &str) -> ConnectionError {
-    ConnectionError::Protocol(complaint.to_owned())
+fn protocol_error(problem: &str) -> ConnectionError {
+    ConnectionError::Protocol(problem.to_owned())
 }
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
@@ -154,7 +155,7 @@ type AnyError = Box<dyn std::error::Error + Send + Sync>;
 fn read(
     directory: &DiskPath,
     options: &Options,
-    fetched: &Fetched,
+    fetched: &CatalogueImage,
     since: Option<u64>,
 ) -> Result<SourceCatalogue, AnyError> {
     let mut file = Rebuild::begin(directory, CATALOGUE, fetched.position, fetched.page_count)?;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Term};
 use tidemark_replication::stream::{PagesBuilder, SourceMessage};
 
-use crate::source::{Spoil, Tamper};
+use crate::source::{PackedFault, Tamper};
 use crate::world::{DB, World, eventually, verify};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,7 +73,12 @@ async fn garbled_message_ends_the_connection_and_is_asked_for_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn packed_message_that_is_none_ends_the_connection_and_is_asked_for_again() {
     let world = World::new().await;
-    let spoils = [Spoil::Flip, Spoil::Lose, Spoil::Nest, Spoil::Shorten];
+    let spoils = [
+        PackedFault::Flip,
+        PackedFault::Lose,
+        PackedFault::Nest,
+        PackedFault::Shorten,
+    ];
     for (n, spoil) in (0..).zip(spoils) {
         let hellos = world.connections();
         world.source.state().spoil = Some(spoil);

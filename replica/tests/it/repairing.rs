@@ -319,19 +319,19 @@ async fn replica_that_came_back_far_behind_says_so_while_it_has_a_source() {
     world.start().await;
     let behind = |world: &World| world.metric("tidemark_replica_behind_databases");
     eventually("far behind", async || {
-        behind(&world) == 1 && world.node().keeps_up().is_err()
+        behind(&world) == 1 && world.node().check_lag().is_err()
     })
     .await;
     assert_eq!(world.read("SELECT count(*) FROM t").await, 40);
 
     world.source.silence();
-    eventually("cut off", async || world.node().keeps_up().is_ok()).await;
+    eventually("cut off", async || world.node().check_lag().is_ok()).await;
     assert_eq!(behind(&world), 1);
 
     world.source.state().image_pages_max = None;
     world.source.serve().await;
     eventually("caught up", async || {
-        behind(&world) == 0 && world.node().keeps_up().is_ok()
+        behind(&world) == 0 && world.node().check_lag().is_ok()
     })
     .await;
 }
@@ -348,7 +348,7 @@ async fn new_database_that_takes_long_shows_in_the_metrics_only() {
     let is_behind = || world.metric("tidemark_replica_behind_databases") == 1;
     eventually("behind", async || is_behind()).await;
     tokio::time::sleep(BEHIND_MAX).await;
-    eventually("ready", async || world.node().keeps_up().is_ok()).await;
+    eventually("ready", async || world.node().check_lag().is_ok()).await;
     assert!(is_behind());
 }
 

@@ -22,8 +22,8 @@ use tidemark_protocol::{
     Transaction, Value,
 };
 use tidemark_replication::stream::{
-    ASKS, Holds, Introduction, Lineage, PACKED, PAGES_PER_MESSAGE_MAX, PagesBuilder, Parent,
-    ReplicaMessage, SourceMessage, says,
+    HeldState, Introduction, Lineage, PACKED, PAGES_PER_MESSAGE_MAX, PROBES, PagesBuilder, Parent,
+    ReplicaMessage, SourceMessage, has_feature,
 };
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -70,7 +70,7 @@ pub struct State {
     /// A fault to inject into the next transaction message.
     pub tamper: Option<Tamper>,
     /// A fault to inject into the next compressed message.
-    pub spoil: Option<Spoil>,
+    pub spoil: Option<PackedFault>,
     /// The payload of a WebSocket ping to send with each heartbeat, as a proxy might.
     pub ping: Option<Bytes>,
     /// A record of the messages received from the replica.
@@ -79,7 +79,7 @@ pub struct State {
 
 /// A fault in a compressed message.
 #[derive(Clone, Copy, Debug)]
-pub enum Spoil {
+pub enum PackedFault {
     /// A compressed byte is flipped before the envelope's checksum is computed.
     Flip,
     /// The message is dropped, although later ones depend on it.
@@ -403,7 +403,7 @@ impl Drop for Source {
 }
 
 impl State {
-    fn introduction(&self, holds: Option<Holds>) -> Option<Introduction> {
+    fn introduction(&self, holds: Option<HeldState>) -> Option<Introduction> {
         let catalogue = &self.databases[&LocalId::CATALOGUE];
         let next = next_after(catalogue, holds.map(|holds| holds.catalogue));
         self.introduces.then(|| Introduction {
@@ -621,11 +621,11 @@ async fn accept(listener: TcpListener, state: Arc<Mutex<State>>, stop: Cancellat
 /// Messages of at least this size are compressed, if the replica supports that.
 const PACKED_BYTES_MIN: usize = 256;
 
-fn packed(packer: &mut Packer, message: &Bytes, spoil: Option<Spoil>) -> Option<Bytes> {
+fn packed(packer: &mut Packer, message: &Bytes, spoil: Option<PackedFault>) -> Option<Bytes> {
     let mut pack = |message: &Bytes, fewer: u32| {
         let message_bytes = u32::try_from(message.len()).unwrap() - fewer;
         let mut packed = packer.pack(message).unwrap();
-        if let Some(Spoil::Flip) = spoil {
+        if let Some(PackedFault::Flip) = spoil {
             let middle = packed.len() / 2;
             packed[middle] ^= 1;
         }
@@ -637,16 +637,16 @@ fn packed(packer: &mut Packer, message: &Bytes, spoil: Option<Spoil>) -> Option<
         .encode()
     };
     match spoil {
-        None | Some(Spoil::Flip) => Some(pack(message, 0)),
-        Some(Spoil::Lose) => {
+        None | Some(PackedFault::Flip) => Some(pack(message, 0)),
+        Some(PackedFault::Lose) => {
             pack(message, 0);
             None
         }
-        Some(Spoil::Nest) => {
+        Some(PackedFault::Nest) => {
             let inner = pack(message, 0);
             Some(pack(&inner, 0))
         }
-        Some(Spoil::Shorten) => Some(pack(message, 1)),
+        Some(PackedFault::Shorten) => Some(pack(message, 1)),
     }
 }
 
@@ -656,18 +656,18 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
     #[allow(clippy::result_large_err)]
     let check = |request: &Request, mut response: Response| {
         if asks {
-            let understood = HeaderValue::from_static(ASKS);
+            let understood = HeaderValue::from_static(PROBES);
             response.headers_mut().insert(STREAM, understood);
         }
         let holds = request.headers().get(HOLDS);
-        let holds = holds.map(|holds| Holds::parse(holds.as_bytes()).unwrap());
+        let holds = holds.map(|holds| HeldState::parse(holds.as_bytes()).unwrap());
         if let Some(introduction) = state.lock().introduction(holds) {
             let introduction = HeaderValue::try_from(introduction.text()).unwrap();
             response.headers_mut().insert(SOURCE, introduction);
         }
         assert_eq!(request.uri().path(), "/tidemark/v1/stream");
         let words = request.headers()[STREAM].to_str().unwrap();
-        packer = says(words, PACKED).then(|| Packer::new().unwrap());
+        packer = has_feature(words, PACKED).then(|| Packer::new().unwrap());
         let authorization = request.headers()["authorization"].to_str().unwrap();
         assert_eq!(authorization, format!("Bearer {SECRET}"));
         Ok(response)

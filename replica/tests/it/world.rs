@@ -13,7 +13,7 @@ use tidemark_host::{
 };
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::env::Random;
-use tidemark_protocol::node::{Answer, Performed, Verification};
+use tidemark_protocol::node::{Answer, OperationResult, Verification};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
     Admin, Bookmark, Call, Execute, Executed, Failure, Freshness, Lists, LocalId, NodeId, OnMiss,
@@ -369,5 +369,5 @@ pub fn sent(mut execute: Execute) -> Execute {
 pub async fn verify(replica: &Replica) -> Result<Verification, Failure> {
     let verify = Operation::Verify(DB.uuid_if_first());
     let verified = replica.perform(call(Duration::from_secs(10)), verify).await;
-    verified.map(Performed::into_result)
+    verified.map(OperationResult::into_result)
 }

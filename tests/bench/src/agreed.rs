@@ -7,20 +7,20 @@ use tidemark_protocol::{DatabaseId, Position};
 use tidemark_tests::{Cluster, Node};
 
 /// The time between two polls.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(20);
 
-/// Waits until every replica is at most `but_for` transactions behind the primary in each database.
-pub(crate) async fn agreed(cluster: &Cluster, but_for: u64, limit: Duration) -> anyhow::Result<()> {
+/// Waits until every replica is at most `max_lag` transactions behind the primary in each database.
+pub(crate) async fn agreed(cluster: &Cluster, max_lag: u64, limit: Duration) -> anyhow::Result<()> {
     let agreed = async {
-        while !cluster_agrees(cluster, but_for).await {
-            tokio::time::sleep(LOOK).await;
+        while !cluster_agrees(cluster, max_lag).await {
+            tokio::time::sleep(POLL).await;
         }
     };
     tokio::time::timeout(limit, agreed).await?;
     Ok(())
 }
 
-async fn cluster_agrees(cluster: &Cluster, but_for: u64) -> bool {
+async fn cluster_agrees(cluster: &Cluster, max_lag: u64) -> bool {
     let Some(primary) = positions(&cluster.primary).await else {
         return false;
     };
@@ -28,7 +28,7 @@ async fn cluster_agrees(cluster: &Cluster, but_for: u64) -> bool {
         let has = |(database, at): (&DatabaseId, &Position), there: &HashMap<_, Position>| {
             there
                 .get(database)
-                .is_some_and(|there| there.seq.0 + but_for >= at.seq.0)
+                .is_some_and(|there| there.seq.0 + max_lag >= at.seq.0)
         };
         match positions(replica).await {
             Some(there) if primary.iter().all(|one| has(one, &there)) => {}

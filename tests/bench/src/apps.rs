@@ -214,7 +214,7 @@ async fn beside(
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;
-            runtime.block_on(flood(address, abuse, time))
+            runtime.block_on(saturate(address, abuse, time))
         });
         let beside = p99().await?;
         rounds.push([
@@ -231,7 +231,7 @@ async fn beside(
 }
 
 /// Sends each request as soon as the last was answered or refused. Returns their number.
-async fn flood(address: SocketAddr, request: Request, time: Duration) -> anyhow::Result<f64> {
+async fn saturate(address: SocketAddr, request: Request, time: Duration) -> anyhow::Result<f64> {
     let count = std::cell::Cell::new(0.0);
     let connection = async |first: u64| -> anyhow::Result<()> {
         let (mut stream, mut buffer) = (TcpStream::connect(address).await?, vec![0; 4096]);

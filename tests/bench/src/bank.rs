@@ -14,7 +14,7 @@ use tidemark_tests::{Cell, Layout};
 use crate::http::figures_of;
 use crate::load::{self, Request, post};
 use crate::median::median;
-use crate::postgres::{By, Postgres};
+use crate::postgres::{Postgres, Transport};
 use crate::server::{cpu_seconds, device_bytes, node_program};
 use crate::table::Table;
 
@@ -179,7 +179,8 @@ async fn compare(
         checkpoints += usize::from(durable > 0.0);
         if let Some(primary) = postgres.first() {
             let (rows, bytes) = (primary.number(count)?, device_bytes()?);
-            let round = primary.round(By::Tcp, &script(args.scale), connections, duration)?;
+            let round =
+                primary.round(Transport::Tcp, &script(args.scale), connections, duration)?;
             postgres.iter().try_for_each(|it| it.run("CHECKPOINT"))?;
             theirs.add(
                 round,

@@ -21,11 +21,11 @@ const WRITERS: u64 = 64;
 /// The timeout for the replica to catch up.
 const DEADLINE: Duration = Duration::from_secs(120);
 /// The time between two polls of the replica's position.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL: Duration = Duration::from_millis(2);
 
 /// The bandwidth and compression of the link between the replica and its primary.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Way<'a> {
+pub(crate) struct LinkSetup<'a> {
     /// Megabits per second; 0 means unlimited.
     pub(crate) megabits: u64,
     /// The value of `--replication-compression`.
@@ -36,7 +36,7 @@ pub(crate) struct Way<'a> {
 pub(crate) async fn run(
     transactions: &[u64],
     rounds: usize,
-    ways: impl Iterator<Item = Way<'_>>,
+    ways: impl Iterator<Item = LinkSetup<'_>>,
 ) -> anyhow::Result<()> {
     println!(
         "| link, Mbit/s | compression | transactions missed | how | ms from the first to the last | transactions/s | bytes sent/transaction | ms from the start of the process | CPU us/transaction: primary | replica |"
@@ -49,7 +49,7 @@ pub(crate) async fn run(
 }
 
 /// Stops the replica, commits the transactions, restarts the replica and times its catch-up.
-async fn on(way: Way<'_>, transactions: &[u64], rounds: usize) -> anyhow::Result<()> {
+async fn on(way: LinkSetup<'_>, transactions: &[u64], rounds: usize) -> anyhow::Result<()> {
     let mut place = Place::near("WEUR");
     place.link.bytes_per_second = NonZeroU64::new(way.megabits * 1_000_000 / 8);
     let words = ["--replication-compression", way.compression];
@@ -169,7 +169,7 @@ async fn follow(cluster: &Cluster, there: Position) -> anyhow::Result<(Instant, 
                 first = Some((now, at));
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
     anyhow::bail!("the replica is not there after {DEADLINE:?}")
 }

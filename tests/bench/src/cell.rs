@@ -115,16 +115,16 @@ async fn round(
 
     let updates = round.requests as f64;
     let spent =
-        |at: usize, what: fn(&Account) -> f64| (what(&after[at]) - what(&before[at])) / updates;
+        |at: usize, what: fn(&Usage) -> f64| (what(&after[at]) - what(&before[at])) / updates;
     let of_leader = |what| spent(leader, what);
     let of_a_follower = |what| {
         let followers = (0..cell.voters.len()).filter(|at| *at != leader);
         let sum = followers.fold(0.0, |sum, at| sum + spent(at, what));
         sum / cell.voters.len().saturating_sub(1).max(1) as f64
     };
-    let cpu_us: fn(&Account) -> f64 = |account| account.cpu_seconds * 1e6;
-    let fsyncs: fn(&Account) -> f64 = |account| account.log_fsyncs;
-    let log_bytes: fn(&Account) -> f64 = |account| account.log_bytes;
+    let cpu_us: fn(&Usage) -> f64 = |account| account.cpu_seconds * 1e6;
+    let fsyncs: fn(&Usage) -> f64 = |account| account.log_fsyncs;
+    let log_bytes: fn(&Usage) -> f64 = |account| account.log_bytes;
     Ok([
         updates / round.elapsed.as_secs_f64(),
         round.micros.value_at_quantile(0.5) as f64,
@@ -140,14 +140,14 @@ async fn round(
 }
 
 /// A voter's resource usage since its start.
-pub(crate) struct Account {
+pub(crate) struct Usage {
     cpu_seconds: f64,
     log_fsyncs: f64,
     pub(crate) log_bytes: f64,
     file_bytes: f64,
 }
 
-async fn accounts(cell: &Cell) -> anyhow::Result<Vec<Account>> {
+async fn accounts(cell: &Cell) -> anyhow::Result<Vec<Usage>> {
     let mut accounts = Vec::new();
     for voter in &cell.voters {
         accounts.push(account(voter).await?);
@@ -155,13 +155,13 @@ async fn accounts(cell: &Cell) -> anyhow::Result<Vec<Account>> {
     Ok(accounts)
 }
 
-pub(crate) async fn account(voter: &Node) -> anyhow::Result<Account> {
+pub(crate) async fn account(voter: &Node) -> anyhow::Result<Usage> {
     let metrics = voter.api().get("/metrics").await?.text;
     let figure = |name: &str| {
         let figure = tidemark_tests::figure(&metrics, name)?;
         figure.ok_or_else(|| anyhow::anyhow!("{} tells no {name}", voter.name()))
     };
-    Ok(Account {
+    Ok(Usage {
         cpu_seconds: cpu_seconds(voter.pid())?,
         log_fsyncs: figure("tidemark_log_fsyncs_total")?,
         log_bytes: figure("tidemark_log_written_bytes_total")?,

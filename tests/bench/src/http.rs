@@ -15,7 +15,7 @@ use crate::cell::{ROWS, account, fill};
 use crate::empty::ANSWER;
 use crate::load::{self, Request, Round, post};
 use crate::median::median;
-use crate::postgres::{By, Postgres};
+use crate::postgres::{Postgres, Transport};
 use crate::server::{Empty, cpu_seconds, node_program};
 
 const PATH: &str = "/client/v4/accounts/bench/d1/database/bench/query";
@@ -164,28 +164,28 @@ pub(crate) async fn run(
             same(
                 "PostgreSQL's point read",
                 "point read",
-                By::Socket,
+                Transport::Socket,
                 ROWS,
                 "SELECT id, value FROM item WHERE id = :id",
             ),
             same(
                 "PostgreSQL's range",
                 "100-row range",
-                By::Socket,
+                Transport::Socket,
                 ROWS - 99,
                 "SELECT id, value FROM item WHERE id BETWEEN :id AND :id + 99",
             ),
             same(
                 "PostgreSQL's durable update",
                 "durable update",
-                By::Socket,
+                Transport::Socket,
                 ROWS,
                 update,
             ),
             same(
                 "PostgreSQL's durable update by TCP",
                 "durable update",
-                By::Tcp,
+                Transport::Tcp,
                 ROWS,
                 update,
             ),
@@ -280,7 +280,7 @@ enum Load {
     },
     Postgres {
         server: Arc<Postgres>,
-        by: By,
+        by: Transport,
         transaction: String,
     },
     /// Writers in this process, whose CPU is the generator's as well.

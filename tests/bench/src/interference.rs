@@ -22,13 +22,13 @@ const READERS: u32 = 16;
 /// Bytes of one import's rows. A transaction has at most 256 MiB.
 const IMPORT_BYTES: u64 = 100 << 20;
 /// The timeout of one check whether the replica has caught up.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_WAIT: Duration = Duration::from_millis(500);
 /// Bytes of a row of an import.
 const ROW_BYTES: u64 = 1000;
 
 /// What runs beside the reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Beside {
+enum Background {
     Nothing,
     Checkpoints,
     Import,
@@ -66,27 +66,27 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
     );
     println!("|{}", " --- |".repeat(12));
     for beside in [
-        Beside::Nothing,
-        Beside::Checkpoints,
-        Beside::Import,
-        Beside::Bootstrap,
-        Beside::All,
+        Background::Nothing,
+        Background::Checkpoints,
+        Background::Import,
+        Background::Bootstrap,
+        Background::All,
     ] {
         let cpu = cpu_seconds(cluster.primary.pid())?;
         let (mut round, mut control, mut note) = (None, None, String::new());
         let address = cluster.primary.address();
         let mut work: Vec<JoinHandle<anyhow::Result<()>>> = Vec::new();
-        if matches!(beside, Beside::Checkpoints | Beside::All) {
+        if matches!(beside, Background::Checkpoints | Background::All) {
             work.push(tokio::spawn(updates(client.clone())));
         }
-        if matches!(beside, Beside::Bootstrap | Beside::All) {
+        if matches!(beside, Background::Bootstrap | Background::All) {
             // Bootstrap the replica from scratch, including the imported data.
             cluster.replicas[0].stop().await;
             cluster.replicas[0].lose_disk();
             cluster.replicas[0].start();
         }
         let started = Instant::now();
-        let import = matches!(beside, Beside::Import | Beside::All).then(|| {
+        let import = matches!(beside, Background::Import | Background::All).then(|| {
             let name = format!("import_{beside:?}").to_lowercase();
             tokio::spawn(import(client.clone(), name, import_mb << 20))
         });
@@ -96,8 +96,8 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
             add(&mut round, parts.0);
             add(&mut control, parts.1);
             let busy = import.as_ref().is_some_and(|import| !import.is_finished());
-            let behind = matches!(beside, Beside::Bootstrap | Beside::All)
-                && agreed(&cluster, 10_000, LOOK).await.is_err();
+            let behind = matches!(beside, Background::Bootstrap | Background::All)
+                && agreed(&cluster, 10_000, CHECK_WAIT).await.is_err();
             if !busy && !behind {
                 break;
             }
@@ -118,11 +118,11 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
         println!(
             "| {}{note} | {elapsed:.0} | {} | {} | {} | {} | {} | {:.1} | {cores:.2} | {p50} | {p99} | {:.1} |",
             match beside {
-                Beside::Nothing => "nothing",
-                Beside::Checkpoints => "updates and checkpoints of the same database",
-                Beside::Import => "an import into another database",
-                Beside::Bootstrap => "a replica that begins with nothing",
-                Beside::All => "all of these",
+                Background::Nothing => "nothing",
+                Background::Checkpoints => "updates and checkpoints of the same database",
+                Background::Import => "an import into another database",
+                Background::Bootstrap => "a replica that begins with nothing",
+                Background::All => "all of these",
             },
             micros.len(),
             at(0.5),

@@ -67,11 +67,11 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    what: Benchmark,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Benchmark {
     /// Point reads, ranges and durable updates over HTTP at several numbers of connections, beside axum handlers
     /// that do nothing but return bytes, and writes to the same disk. Rounds alternate between them.
     Http {
@@ -346,7 +346,7 @@ async fn main() -> anyhow::Result<()> {
         "a development build is too slow to measure: use `cargo build --release -p tidemark-cli -p tidemark-bench`"
     );
     match arguments.what {
-        What::Http {
+        Benchmark::Http {
             seconds,
             rounds,
             connections,
@@ -362,29 +362,29 @@ async fn main() -> anyhow::Result<()> {
             )
             .await
         }
-        What::Secured {
+        Benchmark::Secured {
             seconds,
             rounds,
             connections,
         } => secured::run(Duration::from_secs_f64(seconds), rounds, &connections).await,
-        What::Encrypted {
+        Benchmark::Encrypted {
             seconds,
             rounds,
             connections,
         } => encrypted::run(Duration::from_secs_f64(seconds), rounds, connections).await,
-        What::Steady(args) => steady::run(args).await,
-        What::Faces {
+        Benchmark::Steady(args) => steady::run(args).await,
+        Benchmark::Faces {
             seconds,
             rounds,
             connections,
         } => faces::run(Duration::from_secs_f64(seconds), rounds, &connections).await,
-        What::History {
+        Benchmark::History {
             seconds,
             rounds,
             updates,
             mib,
         } => history::run(Duration::from_secs_f64(seconds), rounds, updates, mib).await,
-        What::Cell {
+        Benchmark::Cell {
             seconds,
             rounds,
             voters,
@@ -398,7 +398,7 @@ async fn main() -> anyhow::Result<()> {
             )
             .await
         }
-        What::Lag {
+        Benchmark::Lag {
             writes,
             delay_ms,
             pause_ms,
@@ -409,31 +409,31 @@ async fn main() -> anyhow::Result<()> {
             );
             lag::run(writes, delay, pause).await
         }
-        What::ReadYourWrites { pairs, docs } => read_your_writes::run(pairs, &docs).await,
-        What::RateLimiter { takes, page } => rate_limiter::run(takes, &page).await,
-        What::Sizes(args) => sizes::run(args).await,
-        What::Branch(args) => branch::run(args).await,
-        What::NewReplica(args) => new_replica::run(args).await,
-        What::OnDemand(args) => on_demand::run(args).await,
-        What::Parents(args) => parents::run(args).await,
-        What::Updates(args) => updates::run(args).await,
-        What::Spread(args) => spread::run(args).await,
-        What::Bank(args) => bank::run(args).await,
-        What::Placement(args) => placement::run(args).await,
-        What::Changes(args) => changes::run(args).await,
-        What::Neighbours(args) => neighbours::run(args).await,
-        What::Apps(args) => apps::run(args).await,
-        What::Tenants(args) => tenants::run(args).await,
-        What::Rollout(args) => rollout::run(args).await,
-        What::Churn(args) => churn::run(args).await,
-        What::Footprint => lag::footprint().await,
-        What::Density {
+        Benchmark::ReadYourWrites { pairs, docs } => read_your_writes::run(pairs, &docs).await,
+        Benchmark::RateLimiter { takes, page } => rate_limiter::run(takes, &page).await,
+        Benchmark::Sizes(args) => sizes::run(args).await,
+        Benchmark::Branch(args) => branch::run(args).await,
+        Benchmark::NewReplica(args) => new_replica::run(args).await,
+        Benchmark::OnDemand(args) => on_demand::run(args).await,
+        Benchmark::Parents(args) => parents::run(args).await,
+        Benchmark::Updates(args) => updates::run(args).await,
+        Benchmark::Spread(args) => spread::run(args).await,
+        Benchmark::Bank(args) => bank::run(args).await,
+        Benchmark::Placement(args) => placement::run(args).await,
+        Benchmark::Changes(args) => changes::run(args).await,
+        Benchmark::Neighbours(args) => neighbours::run(args).await,
+        Benchmark::Apps(args) => apps::run(args).await,
+        Benchmark::Tenants(args) => tenants::run(args).await,
+        Benchmark::Rollout(args) => rollout::run(args).await,
+        Benchmark::Churn(args) => churn::run(args).await,
+        Benchmark::Footprint => lag::footprint().await,
+        Benchmark::Density {
             databases,
             active,
             cold,
             replica,
         } => density::run(databases, active, cold, replica).await,
-        What::Paced {
+        Benchmark::Paced {
             rates,
             seconds,
             rounds,
@@ -442,35 +442,37 @@ async fn main() -> anyhow::Result<()> {
             let delay = Duration::from_millis(delay_ms);
             paced::lag(&rates, Duration::from_secs(seconds), rounds, delay).await
         }
-        What::OwnWrites { delays_ms, writes } => {
+        Benchmark::OwnWrites { delays_ms, writes } => {
             let delays = delays_ms.into_iter().map(Duration::from_millis);
             paced::own_writes(delays, writes).await
         }
-        What::CatchUp {
+        Benchmark::CatchUp {
             transactions,
             rounds,
             megabits,
             compression,
         } => {
             let ways = megabits.iter().flat_map(|&megabits| {
-                compression.iter().map(move |compression| catch_up::Way {
-                    megabits,
-                    compression,
-                })
+                compression
+                    .iter()
+                    .map(move |compression| catch_up::LinkSetup {
+                        megabits,
+                        compression,
+                    })
             });
             catch_up::run(&transactions, rounds, ways).await
         }
-        What::Interference {
+        Benchmark::Interference {
             rate,
             seconds,
             import,
         } => interference::run(rate, Duration::from_secs(seconds), import).await,
-        What::Workloads {
+        Benchmark::Workloads {
             seconds,
             rounds,
             connections,
         } => workloads::run(Duration::from_secs(seconds), rounds, connections).await,
-        What::Sessions {
+        Benchmark::Sessions {
             seconds,
             delay_ms,
             sessions,
@@ -481,8 +483,8 @@ async fn main() -> anyhow::Result<()> {
             );
             workloads::sessions(seconds, delay, sessions).await
         }
-        What::Failover { times } => workloads::failover(times).await,
-        What::All { only, json, plot } => all::run(&only, json.as_deref(), plot.as_deref()),
-        What::Empty(syncing) => empty::serve(syncing).await,
+        Benchmark::Failover { times } => workloads::failover(times).await,
+        Benchmark::All { only, json, plot } => all::run(&only, json.as_deref(), plot.as_deref()),
+        Benchmark::Empty(syncing) => empty::serve(syncing).await,
     }
 }

@@ -24,7 +24,7 @@ const START_WAIT: Duration = Duration::from_secs(30);
 
 /// How clients reach the server.
 #[derive(Clone, Copy)]
-pub(crate) enum By {
+pub(crate) enum Transport {
     /// A Unix socket, which is its default on one machine.
     Socket,
     /// TCP on loopback, as they reach a node.
@@ -73,7 +73,7 @@ impl Postgres {
 
     /// Starts a streaming standby of this server.
     pub(crate) fn standby(&self, settings: &[&str]) -> anyhow::Result<Self> {
-        let mut backup = self.client("pg_basebackup", By::Tcp);
+        let mut backup = self.client("pg_basebackup", Transport::Tcp);
         backup.args(["--write-recovery-conf", "--checkpoint=fast"]);
         Self::made_by(backup, self.programs.clone(), settings)
     }
@@ -83,7 +83,7 @@ impl Postgres {
         let home = tempfile::tempdir()?;
         std::fs::set_permissions(home.path(), PermissionsExt::from_mode(0o777))?;
         let data = home.path().join("data");
-        done(command.arg("-D").arg(&data))?;
+        output_of(command.arg("-D").arg(&data))?;
         let port = TcpListener::bind(("127.0.0.1", 0))?
             .local_addr()?
             .port()
@@ -132,8 +132,8 @@ impl Postgres {
         let run = |number: usize| {
             let file = self.home.path().join(format!("script-{number}.sql"));
             std::fs::write(&file, &scripts[number])?;
-            let mut psql = self.client("psql", By::Socket);
-            done(psql.args(["-q", "-v", "ON_ERROR_STOP=1", "-f"]).arg(file)).map(drop)
+            let mut psql = self.client("psql", Transport::Socket);
+            output_of(psql.args(["-q", "-v", "ON_ERROR_STOP=1", "-f"]).arg(file)).map(drop)
         };
         std::thread::scope(|threads| {
             let all = (0..scripts.len()).map(|number| threads.spawn(move || run(number)));
@@ -144,29 +144,31 @@ impl Postgres {
 
     /// Makes the tables of `pgbench`'s own transaction.
     pub(crate) fn fill_bank(&self, branches: u64) -> anyhow::Result<()> {
-        let mut pgbench = self.client("pgbench", By::Socket);
-        done(pgbench.args(["-iq", "-s", &branches.to_string()])).map(drop)
+        let mut pgbench = self.client("pgbench", Transport::Socket);
+        output_of(pgbench.args(["-iq", "-s", &branches.to_string()])).map(drop)
     }
 
     /// Runs a query that returns one number.
     pub(crate) fn number(&self, sql: &str) -> anyhow::Result<f64> {
-        Ok(done(self.client("psql", By::Socket).args(["-Atc", sql]))?
-            .trim()
-            .parse()?)
+        Ok(
+            output_of(self.client("psql", Transport::Socket).args(["-Atc", sql]))?
+                .trim()
+                .parse()?,
+        )
     }
 
     fn is_ready(&self) -> anyhow::Result<bool> {
         let asked = self
-            .client("pg_isready", By::Socket)
+            .client("pg_isready", Transport::Socket)
             .stdout(Stdio::null())
             .status()?;
         Ok(asked.success())
     }
 
-    fn client(&self, program: &str, by: By) -> Command {
+    fn client(&self, program: &str, by: Transport) -> Command {
         let host = match by {
-            By::Socket => self.home.path(),
-            By::Tcp => Path::new("127.0.0.1"),
+            Transport::Socket => self.home.path(),
+            Transport::Tcp => Path::new("127.0.0.1"),
         };
         let mut command = as_user(&self.programs.join(program));
         command
@@ -182,7 +184,7 @@ impl Postgres {
     /// microseconds, and the server's CPU microseconds per request.
     pub(crate) fn round(
         &self,
-        by: By,
+        by: Transport,
         transaction: &str,
         connections: u64,
         duration: Duration,
@@ -224,7 +226,7 @@ impl Drop for Postgres {
     fn drop(&mut self) {
         let data = self.home.path().join("data");
         let mut stop = as_user(&self.programs.join("pg_ctl"));
-        let _ = done(stop.args(["stop", "-m", "immediate", "-D"]).arg(data));
+        let _ = output_of(stop.args(["stop", "-m", "immediate", "-D"]).arg(data));
         let _ = self.process.wait();
     }
 }
@@ -255,7 +257,7 @@ fn as_user(program: &Path) -> Command {
 }
 
 /// Runs a command, and returns its output.
-fn done(command: &mut Command) -> anyhow::Result<String> {
+fn output_of(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output()?;
     let error = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "{command:?}: {error}");

@@ -16,7 +16,7 @@ const REQUESTS: u32 = 100;
 const WINDOW: Duration = Duration::from_secs(60);
 const DATABASE: &str = "rate-limits";
 /// The total number of requests for one key in a burst.
-const RUSH: usize = 240;
+const BURST: usize = 240;
 /// The number of concurrent callers in a burst, over all regions or in one.
 const CALLERS: usize = 12;
 
@@ -59,8 +59,8 @@ pub(crate) async fn run(takes: usize, page: &Path) -> anyhow::Result<()> {
 
     let mut out =
         String::from("| limiter | asked from all six regions | from one |\n| --- | --- | --- |\n");
-    let everywhere = rush(&limiters, "everywhere").await?;
-    let alone = rush(&limiters[..1], "alone").await?;
+    let everywhere = burst(&limiters, "everywhere").await?;
+    let alone = burst(&limiters[..1], "alone").await?;
     let _ = writeln!(out, "| this one | {everywhere} | {alone} |");
     let share = REQUESTS as usize / regions.len();
     for (name, places) in [
@@ -73,11 +73,11 @@ pub(crate) async fn run(takes: usize, page: &Path) -> anyhow::Result<()> {
             share,
         ),
     ] {
-        let alone = local_rush(1, places);
+        let alone = local_burst(1, places);
         let _ = writeln!(
             out,
             "| {name} | {} | {alone} |",
-            local_rush(regions.len(), places)
+            local_burst(regions.len(), places)
         );
     }
     print!("{out}");
@@ -85,14 +85,14 @@ pub(crate) async fn run(takes: usize, page: &Path) -> anyhow::Result<()> {
 }
 
 /// Sends a burst of requests. Returns how many are admitted within one window.
-async fn rush(limiters: &[Limiter], key: &'static str) -> anyhow::Result<usize> {
+async fn burst(limiters: &[Limiter], key: &'static str) -> anyhow::Result<usize> {
     let begun = Instant::now();
     let mut callers = JoinSet::new();
     for limiter in limiters.iter().cycle().take(CALLERS) {
         let limiter = limiter.clone();
         callers.spawn(async move {
             let mut admitted = 0;
-            for _ in 0..RUSH / CALLERS {
+            for _ in 0..BURST / CALLERS {
                 let verdict = limiter.take(key).await?;
                 admitted += usize::from(matches!(verdict, Verdict::Admitted { .. }));
             }
@@ -109,9 +109,9 @@ async fn rush(limiters: &[Limiter], key: &'static str) -> anyhow::Result<usize> 
 }
 
 /// Returns how many requests of a burst are admitted by an independent limiter in each region.
-fn local_rush(regions: usize, places: usize) -> usize {
+fn local_burst(regions: usize, places: usize) -> usize {
     let mut limiters: Vec<_> = (0..regions).map(|_| Local::of(places)).collect();
-    (0..RUSH)
+    (0..BURST)
         .filter(|number| limiters[number % regions].take())
         .count()
 }

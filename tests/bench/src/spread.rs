@@ -16,7 +16,7 @@ use crate::http::figures_of;
 use crate::load::{self, Request, post};
 use crate::median::median;
 use crate::plot::{self, Series};
-use crate::postgres::{By, Postgres};
+use crate::postgres::{Postgres, Transport};
 use crate::server::{cpu_seconds, node_program, peak_mib};
 use crate::table::Table;
 
@@ -227,7 +227,12 @@ impl Bench {
                     work.sql("tenant_:tenant.item", ":id")
                 );
                 let connections = self.args.connections;
-                theirs.push(postgres.round(By::Tcp, &script, connections, self.duration())?);
+                theirs.push(postgres.round(
+                    Transport::Tcp,
+                    &script,
+                    connections,
+                    self.duration(),
+                )?);
             }
         }
         let [rate, p99, cpu] = [0, 2, 3].map(|figure| median(&all[1..], figure));

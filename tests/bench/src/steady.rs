@@ -17,7 +17,7 @@ const ROWS: u64 = 50_000;
 /// What the log writes for one update.
 const UPDATE_BYTES: usize = 4536;
 /// A thread that does not run for this long has stalled: it is longer than a scheduler time slice.
-const STILL_FROM: Duration = Duration::from_millis(5);
+const STALL_MIN: Duration = Duration::from_millis(5);
 /// How long the machine is monitored for stalls.
 const WATCHED: Duration = Duration::from_secs(5);
 
@@ -77,7 +77,7 @@ async fn print_standstills() -> anyhow::Result<()> {
     let (_, stills) = (written?, stills?);
     let (count, longest) = (stills.len(), stills.into_iter().max().unwrap_or_default());
     println!(
-        "\nBeside one raw writer, a thread that only reads the clock stood still for {STILL_FROM:?} or more \
+        "\nBeside one raw writer, a thread that only reads the clock stood still for {STALL_MIN:?} or more \
          {count} times in {WATCHED:?}, at most for {longest:.0?}."
     );
     Ok(())
@@ -88,7 +88,7 @@ fn standstills() -> Vec<Duration> {
     let (mut last, mut stills) = (begun, Vec::new());
     while last - begun < WATCHED {
         let now = Instant::now();
-        stills.extend(Some(now - last).filter(|still| *still >= STILL_FROM));
+        stills.extend(Some(now - last).filter(|still| *still >= STALL_MIN));
         last = now;
     }
     stills

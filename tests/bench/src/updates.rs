@@ -12,7 +12,7 @@ use crate::cell::{account, fill};
 use crate::http::figures_of;
 use crate::load::{self, Request, post};
 use crate::median::median;
-use crate::postgres::{By, Postgres};
+use crate::postgres::{Postgres, Transport};
 use crate::server::{cpu_seconds, device_bytes, node_program, written_bytes};
 use crate::table::Table;
 
@@ -192,7 +192,7 @@ impl Totals {
         let transaction = format!("\\set id random(1, {ROWS})\n{UPDATE} :id;\n");
         let before = counters()?;
         self.rounds
-            .push(server.round(By::Tcp, &transaction, connections, duration)?);
+            .push(server.round(Transport::Tcp, &transaction, connections, duration)?);
         let after = counters()?;
         let [updates, log, device] = std::array::from_fn(|at| after[at] - before[at]);
         self.updates += updates;

@@ -21,7 +21,7 @@ const LARGE_ROWS: u64 = 200;
 /// The number of databases in the many-databases workload.
 const DATABASES: u64 = 1000;
 /// One in this many requests of a session is a write.
-const ONE_WRITES: u64 = 20;
+const WRITE_ONE_IN: u64 = 20;
 /// Rows that sessions read and write.
 const SESSION_ROWS: u64 = 1000;
 
@@ -77,7 +77,7 @@ pub(crate) async fn run(duration: Duration, rounds: usize, connections: u64) -> 
             "19 reads, then an update",
             Arc::new(|n| {
                 let row = (1 + mixed(n) % ROWS).to_string();
-                if n % ONE_WRITES == 0 {
+                if n % WRITE_ONE_IN == 0 {
                     return query(
                         "bench",
                         "UPDATE item SET value = value + 1 WHERE id = ?",
@@ -213,7 +213,7 @@ async fn one_session(
         }
         let row = i64::try_from(1 + mixed(n) % SESSION_ROWS)?;
         let start = Instant::now();
-        let to = if n % ONE_WRITES == 0 {
+        let to = if n % WRITE_ONE_IN == 0 {
             let update = session.prepare("UPDATE item SET value = value + 1 WHERE id = ?");
             update.bind(row).run().await?;
             &mut writes

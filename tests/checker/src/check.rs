@@ -17,7 +17,7 @@ use tidemark_protocol::{Bookmark, BookmarkKey, DatabaseId, Position};
 
 use super::acknowledged::acknowledged;
 use super::seen::Seen;
-use super::{Asked, Entry, Fate, History, Moment, Write};
+use super::{Entry, Freshness, History, Moment, Outcome, Write};
 
 mod kind;
 #[cfg(test)]
@@ -27,7 +27,7 @@ mod sessions;
 pub(crate) mod tests;
 
 pub use kind::Check;
-pub use sessions::{Guarantee, Reach, broken_guarantees};
+pub use sessions::{Guarantee, Progress, broken_guarantees};
 
 /// A violated consistency guarantee.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -210,9 +210,9 @@ pub enum Violation {
         /// The session.
         session: u32,
         /// The newest state that the session had seen before it sent the request.
-        from: Reach,
+        from: Progress,
         /// The state that the request read or wrote.
-        to: Reach,
+        to: Progress,
     },
 }
 
@@ -229,7 +229,7 @@ pub fn check_with(history: &History, rows: &[Entry], checks: &[Check]) -> Vec<Vi
     real_time(history, rows, &mut found);
     one_history(history, &mut found);
     visibility(history, rows, &mut found);
-    foresight(history, rows, &mut found);
+    no_future_reads(history, rows, &mut found);
     freshness(history, &mut found);
     found.extend(broken_guarantees(history, rows));
     found.retain(|violation| checks.contains(&violation.check()));
@@ -260,19 +260,19 @@ fn presence(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
                 value,
                 places: places.to_vec(),
             }),
-            (Fate::Committed(told), None) => found.push(Violation::Lost {
+            (Outcome::Committed(told), None) => found.push(Violation::Lost {
                 value,
                 place: told.place,
             }),
-            (Fate::Committed(told), Some(&[place])) => {
+            (Outcome::Committed(told), Some(&[place])) => {
                 if let Some(told) = told.place
                     && told != place
                 {
                     found.push(Violation::Moved { value, told, place });
                 }
             }
-            (Fate::Failed, Some(&[place])) => found.push(Violation::Refused { value, place }),
-            (Fate::Failed | Fate::Unknown, _) | (Fate::Committed(_), Some([])) => {}
+            (Outcome::Failed, Some(&[place])) => found.push(Violation::Refused { value, place }),
+            (Outcome::Failed | Outcome::Unknown, _) | (Outcome::Committed(_), Some([])) => {}
         }
     }
 }
@@ -315,7 +315,7 @@ fn real_time(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
             });
         }
         // Skip writes with an unknown outcome: they may take effect at any time.
-        if matches!(write.fate, Fate::Committed(_))
+        if matches!(write.fate, Outcome::Committed(_))
             && first_answered.is_none_or(|first| write.returned < first.returned)
         {
             first_answered = Some(write);
@@ -326,8 +326,8 @@ fn real_time(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
 /// Checks that all positions belong to one history, and agree with their row counts.
 fn one_history(history: &History, found: &mut Vec<Violation>) {
     let written = history.writes.iter().filter_map(|write| match &write.fate {
-        Fate::Committed(told) => told.position.zip(told.place),
-        Fate::Failed | Fate::Unknown => None,
+        Outcome::Committed(told) => told.position.zip(told.place),
+        Outcome::Failed | Outcome::Unknown => None,
     });
     let read = history
         .reads
@@ -363,7 +363,7 @@ fn one_history(history: &History, found: &mut Vec<Violation>) {
                 other_rows: *fewer,
             });
         }
-        if sorted(after) < sorted(before) {
+        if sort_key(after) < sort_key(before) {
             found.push(Violation::Age {
                 position: *after,
                 rows: *more,
@@ -375,11 +375,11 @@ fn one_history(history: &History, found: &mut Vec<Violation>) {
 }
 
 /// Returns the prefix of a bookmark that determines its sort order: the epoch and the sequence number.
-fn sorted(position: &Position) -> String {
-    const OF_AGE: usize = "EEEEEEEE-SSSSSSSS-SSSSSSSS".len();
+fn sort_key(position: &Position) -> String {
+    const PREFIX_LENGTH: usize = "EEEEEEEE-SSSSSSSS-SSSSSSSS".len();
     let key = BookmarkKey::new([0; 16]);
     let mut text = Bookmark::issue(&key, DatabaseId::CATALOGUE, *position).to_string();
-    text.truncate(OF_AGE);
+    text.truncate(PREFIX_LENGTH);
     text
 }
 
@@ -411,7 +411,7 @@ fn visibility(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
 }
 
 /// Checks that no read saw a row before its write was sent.
-fn foresight(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
+fn no_future_reads(history: &History, rows: &[Entry], found: &mut Vec<Violation>) {
     let sent: HashMap<u64, Moment> = history
         .writes
         .iter()
@@ -445,8 +445,8 @@ fn freshness(history: &History, found: &mut Vec<Violation>) {
     let shown = Seen::of(shown);
     for read in &history.reads {
         match read.asked {
-            Asked::Anything => {}
-            Asked::From(asked) => {
+            Freshness::Anything => {}
+            Freshness::From(asked) => {
                 if !read.position.reached(&asked) {
                     found.push(Violation::Behind {
                         node: read.node.clone(),
@@ -455,7 +455,7 @@ fn freshness(history: &History, found: &mut Vec<Violation>) {
                     });
                 }
             }
-            Asked::Acknowledged | Asked::Everything => {
+            Freshness::Acknowledged | Freshness::Everything => {
                 let place = acknowledged.before(read.invoked);
                 let rows = read.rows();
                 if rows < place {
@@ -463,7 +463,7 @@ fn freshness(history: &History, found: &mut Vec<Violation>) {
                     found.push(Violation::Stale { node, rows, place });
                 }
                 let seen = shown.before(read.invoked);
-                if rows < seen && read.asked == Asked::Everything {
+                if rows < seen && read.asked == Freshness::Everything {
                     let node = read.node.clone();
                     found.push(Violation::Backwards { node, rows, seen });
                 }

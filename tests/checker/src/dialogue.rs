@@ -13,7 +13,7 @@
 use serde_json::{Value, json};
 use tidemark_protocol::Position;
 
-use crate::{Acknowledgement, Asked, Entry, Fate, Moment, Read, Recorder, Write};
+use crate::{Acknowledgement, Entry, Freshness, Moment, Outcome, Read, Recorder, Write};
 
 /// Added to a value to make the deliberately wrong intermediate value.
 const WRONG: u64 = 1 << 40;
@@ -86,7 +86,7 @@ enum Step {
 
 /// The client-side state machine of one interactive transaction.
 #[derive(Debug)]
-pub struct Dialogue {
+pub struct TransactionDriver {
     table: String,
     value: u64,
     plan: Plan,
@@ -123,7 +123,7 @@ impl Plan {
     }
 }
 
-impl Dialogue {
+impl TransactionDriver {
     /// A transaction that writes this value to this table.
     pub fn new(table: &str, value: u64, plan: Plan, recorder: &Recorder) -> Self {
         Self {
@@ -169,7 +169,12 @@ impl Dialogue {
     }
 
     /// Handles the reply to the request sent at `sent`. Fails on behaviour that no injected fault explains.
-    pub fn hear(&mut self, recorder: &Recorder, sent: Moment, reply: Reply) -> Result<(), String> {
+    pub fn on_reply(
+        &mut self,
+        recorder: &Recorder,
+        sent: Moment,
+        reply: Reply,
+    ) -> Result<(), String> {
         let (json, position, node) = match reply {
             Reply::Answer {
                 json,
@@ -186,7 +191,7 @@ impl Dialogue {
         let failed = results.iter().find(|result| result["type"] == "error");
         if self.step == Step::RollBack {
             // Ignore an error from ROLLBACK: the transaction may have ended already.
-            self.end(recorder, Fate::Failed);
+            self.end(recorder, Outcome::Failed);
             return Ok(());
         }
         if let Some(failed) = failed {
@@ -199,7 +204,7 @@ impl Dialogue {
             let is_final = is_known && !code.starts_with("SQLITE_");
             if self.step == Step::Commit && is_final {
                 recorder.refused(format!("transaction: {code}"));
-                self.end(recorder, Fate::Failed);
+                self.end(recorder, Outcome::Failed);
             } else {
                 self.refused(recorder, code, code == UNKNOWN);
             }
@@ -212,7 +217,7 @@ impl Dialogue {
                 let position = position.ok_or("an answer without a bookmark")?;
                 recorder.read(Read {
                     session: None,
-                    asked: Asked::Everything,
+                    asked: Freshness::Everything,
                     invoked: sent,
                     returned: recorder.now(),
                     position,
@@ -233,25 +238,25 @@ impl Dialogue {
                 }
             }
             Step::Write => {
-                self.place = Some(whole(&results[0]["response"]["result"]["rows"][0][0])?);
+                self.place = Some(integer(&results[0]["response"]["result"]["rows"][0][0])?);
                 Step::Correct
             }
             Step::Correct => match self.plan.ending {
                 Ending::Commit => Step::Commit,
                 Ending::RollBack => Step::RollBack,
                 Ending::Silence => {
-                    self.end(recorder, Fate::Failed);
+                    self.end(recorder, Outcome::Failed);
                     return Ok(());
                 }
             },
             Step::Commit => {
-                let told = Acknowledgement {
+                let ack = Acknowledgement {
                     place: self.place,
                     position,
                     node,
                     repeated: self.tries > 0,
                 };
-                self.end(recorder, Fate::Committed(told));
+                self.end(recorder, Outcome::Committed(ack));
                 return Ok(());
             }
             Step::RollBack | Step::Over => Step::Over,
@@ -260,11 +265,11 @@ impl Dialogue {
     }
 
     /// Ends the transaction early because the client is out of time. Uncommitted work is rolled back.
-    pub fn hurry(&mut self, recorder: &Recorder) {
+    pub fn abort(&mut self, recorder: &Recorder) {
         match self.step {
-            Step::Commit if self.doubt => self.end(recorder, Fate::Unknown),
+            Step::Commit if self.doubt => self.end(recorder, Outcome::Unknown),
             Step::Commit | Step::Again | Step::Write | Step::Correct => self.step = Step::RollBack,
-            Step::Begin => self.end(recorder, Fate::Failed),
+            Step::Begin => self.end(recorder, Outcome::Failed),
             Step::RollBack | Step::Over => {}
         }
     }
@@ -277,20 +282,20 @@ impl Dialogue {
                 self.doubt |= in_doubt;
                 if self.tries == TRIES_MAX {
                     let fate = if self.doubt {
-                        Fate::Unknown
+                        Outcome::Unknown
                     } else {
-                        Fate::Failed
+                        Outcome::Failed
                     };
                     self.end(recorder, fate);
                 }
             }
             // A ROLLBACK is harmless even if the transaction never began.
             Step::Begin | Step::Again | Step::Write | Step::Correct => self.step = Step::RollBack,
-            Step::RollBack | Step::Over => self.end(recorder, Fate::Failed),
+            Step::RollBack | Step::Over => self.end(recorder, Outcome::Failed),
         }
     }
 
-    fn end(&mut self, recorder: &Recorder, fate: Fate) {
+    fn end(&mut self, recorder: &Recorder, fate: Outcome) {
         self.step = Step::Over;
         if !self.plan.writes {
             return;
@@ -309,7 +314,7 @@ impl Dialogue {
     }
 }
 
-fn whole(cell: &Value) -> Result<u64, String> {
+fn integer(cell: &Value) -> Result<u64, String> {
     let number = cell["value"].as_str().and_then(|text| text.parse().ok());
     number.ok_or_else(|| format!("no whole number: {cell}"))
 }
@@ -319,8 +324,8 @@ fn rows(result: &Value) -> Result<Vec<Entry>, String> {
     let rows = rows.ok_or_else(|| format!("no rows: {result}"))?;
     let entry = |row: &Value| {
         Ok(Entry {
-            place: whole(&row[0])?,
-            value: whole(&row[1])?,
+            place: integer(&row[0])?,
+            value: integer(&row[1])?,
         })
     };
     rows.iter().map(entry).collect()

@@ -26,8 +26,8 @@ mod seen;
 mod summary;
 mod values;
 
-pub use check::{Check, Guarantee, Reach, Violation, broken_guarantees, check, check_with};
-pub use dialogue::{Dialogue, Ending, Plan, Reply};
+pub use check::{Check, Guarantee, Progress, Violation, broken_guarantees, check, check_with};
+pub use dialogue::{Ending, Plan, Reply, TransactionDriver};
 pub use mirror::{Mirror, Mismatch};
 pub use summary::Summary;
 pub use values::{Contradiction, check_values};
@@ -60,12 +60,12 @@ pub struct Write {
     /// When the client got the outcome, or gave up.
     pub returned: Moment,
     /// The outcome that the client saw.
-    pub fate: Fate,
+    pub fate: Outcome,
 }
 
 /// How a write ended, as far as its writer can tell.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum Outcome {
     /// The write was acknowledged.
     Committed(Acknowledgement),
     /// Every attempt failed without effect.
@@ -93,7 +93,7 @@ pub struct Read {
     /// The session it belongs to.
     pub session: Option<u32>,
     /// The requested freshness.
-    pub asked: Asked,
+    pub asked: Freshness,
     /// When it was sent.
     pub invoked: Moment,
     /// When it was answered.
@@ -115,7 +115,7 @@ impl Read {
 
 /// The freshness that a read requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Asked {
+pub enum Freshness {
     /// Any state.
     Anything,
     /// Not before this state.
@@ -175,7 +175,7 @@ impl Recorder {
 
     /// Records a finished write.
     pub fn wrote(&self, write: Write) {
-        let acknowledged = matches!(write.fate, Fate::Committed(_));
+        let acknowledged = matches!(write.fate, Outcome::Committed(_));
         self.history.lock().writes.push(write);
         if acknowledged {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);

@@ -287,9 +287,9 @@ impl Table {
             None => self.rows.remove(&key),
         };
         let old = old.as_ref().map(exact);
-        let told = before.map(|before| exact(values(before)));
+        let reported = before.map(|before| exact(values(before)));
         ensure!(
-            old == told,
+            old == reported,
             "the row was {:.500}",
             old.as_deref().unwrap_or("missing")
         );

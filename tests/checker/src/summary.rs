@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::acknowledged::acknowledged;
-use super::{Asked, Fate, History, Moment};
+use super::{Freshness, History, Moment, Outcome};
 
 /// The counts and failover times of a history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -32,22 +32,22 @@ impl Summary {
         let mut summary = Self::default();
         for write in &history.writes {
             match &write.fate {
-                Fate::Committed(told) => {
+                Outcome::Committed(ack) => {
                     summary.committed += 1;
-                    summary.repeated += usize::from(told.repeated);
+                    summary.repeated += usize::from(ack.repeated);
                 }
-                Fate::Failed => summary.failed += 1,
-                Fate::Unknown => summary.unknown += 1,
+                Outcome::Failed => summary.failed += 1,
+                Outcome::Unknown => summary.unknown += 1,
             }
         }
         let acknowledged = acknowledged(history);
         for read in &history.reads {
             let behind = read.rows() < acknowledged.before(read.invoked);
-            summary.stale += usize::from(behind && read.asked == Asked::Anything);
+            summary.stale += usize::from(behind && read.asked == Freshness::Anything);
             let kind = match read.asked {
-                Asked::Anything => 0,
-                Asked::From(_) => 1,
-                Asked::Acknowledged | Asked::Everything => 2,
+                Freshness::Anything => 0,
+                Freshness::From(_) => 1,
+                Freshness::Acknowledged | Freshness::Everything => 2,
             };
             summary.reads[kind] += 1;
         }
@@ -113,8 +113,8 @@ fn gaps(history: &History) -> Vec<Option<Duration>> {
         .writes
         .iter()
         .filter_map(|write| match &write.fate {
-            Fate::Committed(told) if !told.repeated => Some((write.returned, &*told.node)),
-            Fate::Committed(_) | Fate::Failed | Fate::Unknown => None,
+            Outcome::Committed(ack) if !ack.repeated => Some((write.returned, &*ack.node)),
+            Outcome::Committed(_) | Outcome::Failed | Outcome::Unknown => None,
         })
         .collect();
     answers.sort_unstable();
@@ -197,7 +197,7 @@ mod tests {
             saw: None,
             invoked: Duration::ZERO,
             returned: Duration::from_millis(ms),
-            fate: Fate::Committed(Acknowledgement {
+            fate: Outcome::Committed(Acknowledgement {
                 place: None,
                 position: None,
                 node: node.to_owned(),

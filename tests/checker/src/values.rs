@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::check::Guarantee;
 use super::seen::Seen;
-use super::{Asked, Entry, Fate, History, Moment};
+use super::{Entry, Freshness, History, Moment, Outcome};
 
 #[cfg(test)]
 mod tests;
@@ -103,7 +103,7 @@ pub fn check_values(history: &History, rows: &[Entry]) -> Vec<Contradiction> {
     let committed = history
         .writes
         .iter()
-        .filter(|write| matches!(write.fate, Fate::Committed(_)));
+        .filter(|write| matches!(write.fate, Outcome::Committed(_)));
     let committed = committed.filter_map(|write| {
         let number = numbers.get(&write.value)?;
         Some((write, *number))
@@ -121,9 +121,9 @@ pub fn check_values(history: &History, rows: &[Entry]) -> Vec<Contradiction> {
         }
         let written = written.before(read.invoked);
         let known = match read.asked {
-            Asked::Anything | Asked::From(_) => 0,
-            Asked::Acknowledged => written,
-            Asked::Everything => written.max(shown.before(read.invoked)),
+            Freshness::Anything | Freshness::From(_) => 0,
+            Freshness::Acknowledged => written,
+            Freshness::Everything => written.max(shown.before(read.invoked)),
         };
         if *rows < known {
             let (node, rows) = (read.node.clone(), *rows);
@@ -166,7 +166,7 @@ fn numbers(history: &History, order: &[u64], found: &mut Vec<Contradiction>) -> 
     let may_be: HashMap<u64, bool> = history
         .writes
         .iter()
-        .map(|write| (write.value, write.fate != Fate::Failed))
+        .map(|write| (write.value, write.fate != Outcome::Failed))
         .collect();
     for (value, times) in &times {
         if *times > 1 {
@@ -178,7 +178,7 @@ fn numbers(history: &History, order: &[u64], found: &mut Vec<Contradiction>) -> 
         }
     }
     for write in &history.writes {
-        if matches!(write.fate, Fate::Committed(_)) && !times.contains_key(&write.value) {
+        if matches!(write.fate, Outcome::Committed(_)) && !times.contains_key(&write.value) {
             let value = write.value;
             found.push(Contradiction::Missing { value });
         }
@@ -203,7 +203,7 @@ fn in_time(history: &History, order: &[u64], found: &mut Vec<Contradiction>) {
         let Some(write) = writes.get(value) else {
             continue;
         };
-        if let (Fate::Committed(_), Some((sent, later))) = (&write.fate, latest)
+        if let (Outcome::Committed(_), Some((sent, later))) = (&write.fate, latest)
             && write.returned < sent
         {
             let earlier = *value;

@@ -111,11 +111,11 @@ pub fn check(bytes: &[u8]) {
     if which & WITH_HASHES != 0 {
         write("hashes", &hashes(&wal, patches));
     }
-    used(place.path());
+    exercise(place.path());
 }
 
 /// Opens the database at `path`, reads, writes, and reopens it.
-fn used(path: &DiskPath) {
+fn exercise(path: &DiskPath) {
     let Ok(mut opened) = open(path) else {
         return;
     };

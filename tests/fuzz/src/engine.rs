@@ -65,7 +65,7 @@ pub(crate) fn execute(
         &statements(texts),
         &STAMP,
         &control(),
-        &mut Counted::default(),
+        &mut CountingSink::default(),
     )
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn set_up(owner: &mut Owner, texts: &[&str]) -> Transaction {
         &statements(texts),
         &STAMP,
         &control,
-        &mut Counted::default(),
+        &mut CountingSink::default(),
     );
     written.expect("valid SQL").expect("it writes")
 }
@@ -85,7 +85,7 @@ pub(crate) fn set_up(owner: &mut Owner, texts: &[&str]) -> Transaction {
 pub(crate) fn read(database: &Database, texts: &[&str]) -> usize {
     let read = |text| {
         let statements = statements(&[text]);
-        database.read(&statements, &control(), &mut Counted::default())
+        database.read(&statements, &control(), &mut CountingSink::default())
     };
     texts.iter().filter(|text| read(**text).is_ok()).count()
 }
@@ -124,12 +124,12 @@ fn statements(texts: &[&str]) -> Vec<Statement> {
 
 /// A row sink that reads every value, and only counts rows and bytes.
 #[derive(Default)]
-struct Counted {
+struct CountingSink {
     rows: u64,
     bytes: u64,
 }
 
-impl ResultSink for Counted {
+impl ResultSink for CountingSink {
     fn begin_statement(&mut self) {}
 
     fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {

@@ -3,7 +3,7 @@
 use tidemark_archive::Ends;
 use tidemark_archive::block::BlockIndex;
 use tidemark_consensus::fuzzing as consensus;
-use tidemark_moves::Question;
+use tidemark_moves::MoveRequest;
 use tidemark_primary::fuzzing;
 use tidemark_protocol::checked_json;
 
@@ -29,24 +29,24 @@ pub fn check(bytes: &[u8]) {
     bounded(bytes.len(), 64, || ends(bytes));
     bounded(bytes.len(), 64, || clock(bytes));
     bounded(bytes.len(), 64, || {
-        tidemark_replica::is_stored_file(&sealed::at_the_end(
+        tidemark_replica::is_stored_file(&sealed::trailing_crc(
             &[b"TMCPY\0\0\x01", bytes, &[0; 4]].concat(),
         ));
     });
     bounded(bytes.len(), 64, || match which % 5 {
         CHAIN => {
             consensus::manifest(bytes);
-            consensus::manifest(&sealed::at_the_end(bytes));
+            consensus::manifest(&sealed::trailing_crc(bytes));
             // A branch's link to its parent's history also ends with a CRC.
-            fuzzing::link(&sealed::at_the_end(bytes));
+            fuzzing::link(&sealed::trailing_crc(bytes));
         }
         REQUESTS => {
             fuzzing::requests(bytes);
-            fuzzing::requests(&sealed::at_the_end(bytes));
+            fuzzing::requests(&sealed::trailing_crc(bytes));
         }
         APPLIED => {
             consensus::applied(bytes);
-            consensus::applied(&sealed::behind(APPLIED_CRC_AT, bytes));
+            consensus::applied(&sealed::leading_crc(APPLIED_CRC_AT, bytes));
         }
         IMAGE => image(bytes),
         _ => image(&messages(bytes)),
@@ -56,7 +56,7 @@ pub fn check(bytes: &[u8]) {
 /// Any input also serves as the JSON in a voter's file `clock`.
 fn clock(json: &[u8]) {
     const MAGIC: &[u8; 8] = b"TMCLK\0\0\x01";
-    let file = sealed::at_the_end(&[MAGIC, json, &[0; 4]].concat());
+    let file = sealed::trailing_crc(&[MAGIC, json, &[0; 4]].concat());
     if let Some(state) = checked_json::decode::<tidemark_host::ClockState>(MAGIC, &file) {
         let file = checked_json::encode(MAGIC, &state);
         assert_eq!(checked_json::decode(MAGIC, &file), Some(state));
@@ -67,7 +67,7 @@ fn clock(json: &[u8]) {
 fn block_index(body: &[u8]) {
     let length = u32::try_from(body.len()).expect("inputs are short");
     let prefix = [0x184D_2A50, length].map(u32::to_le_bytes);
-    let bytes = [prefix.as_flattened(), &sealed::at_the_end(body)].concat();
+    let bytes = [prefix.as_flattened(), &sealed::trailing_crc(body)].concat();
     let read = |bytes: &[u8]| BlockIndex::read(bytes).expect("it has its prefix");
     if let Some(index) = read(&bytes) {
         assert_eq!(read(&index.encode()), Some(index));
@@ -83,8 +83,8 @@ fn question(bytes: &[u8]) {
         [&header, &crc.to_le_bytes()[..], payload].concat()
     };
     for body in [bytes, &[frame(1, bytes), frame(2, &[])].concat()] {
-        if let Ok(question) = Question::decode(body) {
-            assert_eq!(Question::decode(&question.encode()), Ok(question));
+        if let Ok(question) = MoveRequest::decode(body) {
+            assert_eq!(MoveRequest::decode(&question.encode()), Ok(question));
         }
     }
 }
@@ -116,7 +116,7 @@ fn messages(mut rest: &[u8]) -> Vec<u8> {
 
 /// Decodes the bytes as a record of the file `ends`, with a valid magic number and CRC added.
 fn ends(bytes: &[u8]) {
-    let record = sealed::at_the_end(&[b"TMHN\x01\0", bytes, &[0; 4]].concat());
+    let record = sealed::trailing_crc(&[b"TMHN\x01\0", bytes, &[0; 4]].concat());
     let (mut read, mut again) = (Ends::default(), Ends::default());
     if read.read(&record).is_ok() {
         assert_eq!(again.read(&read.encode()), Ok(()));

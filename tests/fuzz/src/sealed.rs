@@ -34,7 +34,7 @@ pub fn record(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Replaces the last four bytes with the CRC of the preceding bytes.
-pub fn at_the_end(bytes: &[u8]) -> Vec<u8> {
+pub fn trailing_crc(bytes: &[u8]) -> Vec<u8> {
     let mut sealed = bytes.to_vec();
     if let Some(at) = sealed.len().checked_sub(4) {
         let crc = crc32fast::hash(&sealed[..at]);
@@ -44,7 +44,7 @@ pub fn at_the_end(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Replaces the four bytes at offset `at` with the CRC of the following bytes.
-pub fn behind(at: usize, bytes: &[u8]) -> Vec<u8> {
+pub fn leading_crc(at: usize, bytes: &[u8]) -> Vec<u8> {
     let mut sealed = bytes.to_vec();
     if sealed.len() >= at + 4 {
         let crc = crc32fast::hash(&sealed[at + 4..]);

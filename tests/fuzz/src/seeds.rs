@@ -292,7 +292,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             [&[files::CHAIN], &chain[..]].concat(),
         );
     }
-    let table = crate::sealed::at_the_end(
+    let table = crate::sealed::trailing_crc(
         &[
             b"TMREQ\0\0\x01\x01\0\0\0",
             &[7; 44][..],

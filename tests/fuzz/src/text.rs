@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tidemark_gateway::fuzzing;
 use tidemark_protocol::changes::{Cursor, Since, Tables};
-use tidemark_protocol::contract::{Delivered, OnMiss, ReadContract, ReadWish};
+use tidemark_protocol::contract::{Delivered, OnMiss, ReadContract, ReadHeader};
 use tidemark_protocol::d1::check_name;
-use tidemark_protocol::dump::{EndCheck, cut_off_warning};
+use tidemark_protocol::dump::{TruncationCheck, cut_off_warning};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, FailureKind, Incarnation, Region, RequestId,
 };
@@ -35,20 +35,20 @@ fn texts(text: &str) {
         assert_eq!(on_miss.to_string(), text);
         assert!(on_miss.patience(Duration::MAX / 2) < Duration::MAX);
     }
-    again::<Delivered>(text);
-    again::<Cursor>(text);
-    again::<Tables>(text);
+    round_trip::<Delivered>(text);
+    round_trip::<Cursor>(text);
+    round_trip::<Tables>(text);
     let _ = text.parse::<Since>();
-    let _ = (EndCheck::text(text), cut_off_warning(text));
-    again::<Region>(text);
-    again::<DatabaseId>(text);
-    again::<RequestId>(text);
-    again::<Incarnation>(text);
-    if let Ok(wish) = text.parse::<ReadWish>() {
+    let _ = (TruncationCheck::text(text), cut_off_warning(text));
+    round_trip::<Region>(text);
+    round_trip::<DatabaseId>(text);
+    round_trip::<RequestId>(text);
+    round_trip::<Incarnation>(text);
+    if let Ok(wish) = text.parse::<ReadHeader>() {
         let written = wish.freshness.to_string();
         if !written.is_empty() {
-            let again: ReadWish = written.parse().expect("what was written can be read");
-            assert_eq!(again.freshness.to_string(), written);
+            let round_trip: ReadHeader = written.parse().expect("what was written can be read");
+            assert_eq!(round_trip.freshness.to_string(), written);
         }
     }
     if let Some(kind) = FailureKind::from_name(text) {
@@ -63,9 +63,9 @@ fn texts(text: &str) {
 }
 
 /// Checks that a parsed value survives a round trip through `Display` and `FromStr`.
-fn again<T: FromStr + Display + PartialEq + Debug>(text: &str) {
+fn round_trip<T: FromStr + Display + PartialEq + Debug>(text: &str) {
     if let Ok(value) = text.parse::<T>() {
-        let again = value.to_string().parse::<T>().ok();
-        assert_eq!(again, Some(value));
+        let round_trip = value.to_string().parse::<T>().ok();
+        assert_eq!(round_trip, Some(value));
     }
 }

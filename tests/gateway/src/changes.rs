@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tidemark_protocol::changes::{
-    ChangeSource, ChangeStream, ChangesRequest, Cursor, Forward, Item, Opened, Since,
+    ChangeSource, ChangeStream, ChangesRequest, Cursor, Forward, Item, OpenOutcome, Since,
 };
 use tidemark_protocol::{DatabaseId, Failure};
 use tokio::sync::mpsc;
@@ -30,18 +30,18 @@ struct Scripted(mpsc::UnboundedReceiver<Item>);
 
 #[async_trait]
 impl ChangeSource for Script {
-    async fn open(&self, _: DatabaseId, request: ChangesRequest) -> Result<Opened, Failure> {
+    async fn open(&self, _: DatabaseId, request: ChangesRequest) -> Result<OpenOutcome, Failure> {
         if let until @ Some(first) = self.begins_at.map(|seq| cursor(seq).bookmark)
             && !matches!(request.since, Since::Cursor(at) if at.has_reached(&first))
         {
-            return Ok(Opened::Forward(Forward { until }));
+            return Ok(OpenOutcome::Forward(Forward { until }));
         }
         let (sender, items) = mpsc::unbounded_channel();
         if let (Some(seq), Since::Cursor(_)) = (self.begins_at, request.since) {
             sender.send(item(seq, &[])).unwrap();
         }
         self.opened.lock().push_back((request.since, sender));
-        Ok(Opened::Stream(Box::new(Scripted(items))))
+        Ok(OpenOutcome::Stream(Box::new(Scripted(items))))
     }
 }
 
@@ -86,7 +86,7 @@ pub fn item(seq: u32, changes: &[Value]) -> Item {
 }
 
 /// Sends more than the buffers of a connection hold.
-pub fn flood(sender: &Sender) {
+pub fn fill_buffers(sender: &Sender) {
     let large = item(1, &[" ".repeat(64 << 10).into()]);
     (0..1000).for_each(|_| sender.send(large.clone()).unwrap());
 }

@@ -10,7 +10,7 @@ use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::interactive::{self, StepResult};
 use tidemark_protocol::node::{
     Answer, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseStatus, DeletedDatabase,
-    EditDatabase, ListDatabases, Moment, NodeStatus, Performed, Restored, Role, Verification,
+    EditDatabase, ListDatabases, Moment, NodeStatus, OperationResult, Restored, Role, Verification,
 };
 use tidemark_protocol::render::{AnswerShape, Tally};
 use tidemark_protocol::{
@@ -413,7 +413,7 @@ impl Health for Double {
 #[async_trait]
 impl Admin for Double {
     #[allow(clippy::wildcard_enum_match_arm)]
-    async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure> {
+    async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure> {
         Ok(match operation {
             Operation::Export(_, options, output) => self.export(options, output).await?.into(),
             Operation::Import(database, file) => self.import(call, database, file).await?.into(),
@@ -426,7 +426,7 @@ impl Admin for Double {
             Operation::Edit(database, edit) => self.edit(database, edit, call.request)?.into(),
             Operation::Verify(_) => {
                 let position = bookmark().claimed();
-                Performed::Verification(Verification {
+                OperationResult::Verification(Verification {
                     position,
                     computed: position.checksum,
                     pages: 2,
@@ -444,7 +444,7 @@ impl Admin for Double {
             }
             Operation::Restore(_, to, _) => {
                 self.with(|state| state.restored.push((to, call)));
-                Performed::Restored(Restored {
+                OperationResult::Restored(Restored {
                     past: bookmark(),
                     bookmark: bookmark(),
                     previous: bookmark(),

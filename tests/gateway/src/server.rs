@@ -129,7 +129,7 @@ impl<A: Apis> Server<A> {
         change: impl FnOnce(&mut GatewayConfig),
         serving: impl Into<Serving>,
     ) -> Self {
-        tidemark_net::choose_cryptography();
+        tidemark_net::install_crypto_provider();
         let node = Arc::new(node);
         let (id, region) = match role {
             Role::Primary => (0xa1, "WEUR"),
@@ -217,7 +217,7 @@ impl<A: Apis> Server<A> {
 }
 
 /// Returns the URL of a closed port.
-pub async fn nobody() -> String {
+pub async fn dead_url() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
@@ -253,7 +253,7 @@ impl TestRequest {
     }
 
     /// Adds the headers with which another node would forward the request.
-    pub fn passed_on(self) -> Self {
+    pub fn forwarded(self) -> Self {
         let request = self.0.header("tidemark-forwarded-by", "00000000000000c3");
         let (client, request) = request.build_split();
         let mut request = request.unwrap();

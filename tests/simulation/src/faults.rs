@@ -106,13 +106,13 @@ const CELL_KINDS: &[Kind] = &[
 #[derive(Debug)]
 enum Undo {
     Start(usize),
-    MakeRoom(usize),
+    FreeSpace(usize),
     /// Ends a disk fault, and restarts its node.
     Restart(usize, End),
     Repair(Vec<(usize, usize)>),
     RepairOneWay(usize, usize),
     Release(Vec<(usize, usize)>),
-    Shorten(usize, usize),
+    ResetLatency(usize, usize),
     SpeedUp(usize),
     KeepConnections,
 }
@@ -184,16 +184,16 @@ impl Faults {
 
     /// Undoes the faults that have expired by `now_ms`, and injects the next one if it is due.
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
-        self.undo_what_is_over(sim, now_ms);
+        self.undo_expired(sim, now_ms);
         if now_ms >= self.next_ms {
             self.next_ms = now_ms + self.random.u64(PAUSE_MS);
-            self.strike(sim, now_ms);
+            self.inject(sim, now_ms);
         }
     }
 
     /// Like [`Self::step`], but the only faults are a leader that is killed and one that hangs, by turns.
     pub(crate) fn fail_over(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
-        self.undo_what_is_over(sim, now_ms);
+        self.undo_expired(sim, now_ms);
         let Some(at) = self.leader(CellId::HOME).filter(|_| now_ms >= self.next_ms) else {
             return;
         };
@@ -208,7 +208,7 @@ impl Faults {
         self.active.push((now_ms + LASTS_MS.end, Undo::Start(at)));
     }
 
-    fn undo_what_is_over(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
+    fn undo_expired(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
         let (over, active) = std::mem::take(&mut self.active)
             .into_iter()
             .partition(|(until, _)| *until <= now_ms);
@@ -219,7 +219,7 @@ impl Faults {
     }
 
     /// Injects faults only while the operator of `machines` allows it, and takes down the voters that have stopped.
-    pub(crate) fn step_beside(&mut self, machines: &Machines, sim: &mut Sim<'_>, now_ms: u64) {
+    pub(crate) fn step_recovery(&mut self, machines: &Machines, sim: &mut Sim<'_>, now_ms: u64) {
         if !self.sites.iter().any(|it| it.node == machines.spare.node) {
             self.sites.push(Arc::clone(&machines.spare));
             self.set_latencies(sim);
@@ -244,7 +244,7 @@ impl Faults {
         }
     }
 
-    fn strike(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
+    fn inject(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
         let has_cells = self.sites[0].layout.cells > 1;
         let kinds = [KINDS, if has_cells { CELL_KINDS } else { &[] }].concat();
         let mut kind = kinds[self.random.usize(..kinds.len())];
@@ -297,7 +297,7 @@ impl Faults {
                 self.trouble(at, Trouble::Full);
                 // Free the space halfway, so that a node that survived runs for a while before it is killed.
                 self.active
-                    .push((now_ms.midpoint(until), Undo::MakeRoom(at)));
+                    .push((now_ms.midpoint(until), Undo::FreeSpace(at)));
                 self.active.push((until, Undo::Restart(at, End::Kill)));
             }
             Kind::BrokenDisk => {
@@ -349,7 +349,7 @@ impl Faults {
             Kind::SlowLink => {
                 self.note(&format!("long way {} to {}", self.name(at), self.name(to)));
                 sim.set_link_max_message_latency(self.name(at), self.name(to), SLOW_LINK);
-                self.active.push((until, Undo::Shorten(at, to)));
+                self.active.push((until, Undo::ResetLatency(at, to)));
             }
             Kind::SlowDisk => {
                 self.note(&format!("slow disk {}", self.name(at)));
@@ -461,7 +461,7 @@ impl Faults {
 
     fn undo(&self, sim: &mut Sim<'_>, undo: Undo) {
         match undo {
-            Undo::MakeRoom(at) => {
+            Undo::FreeSpace(at) => {
                 self.note(&format!("room on {}", self.name(at)));
                 lock(&self.sites[at].health).trouble = None;
             }
@@ -489,7 +489,7 @@ impl Faults {
                     sim.release(self.name(a), self.name(b));
                 }
             }
-            Undo::Shorten(a, b) => {
+            Undo::ResetLatency(a, b) => {
                 self.note("short way");
                 self.set_latency(sim, a, b);
             }
@@ -514,7 +514,7 @@ impl Faults {
         sim.crash(self.name(at));
         self.scheduler.settle();
         folders
-            .forget_former()
+            .remove_previous()
             .expect("a folder that can be removed");
         site.monitor.crashed(&site.name);
         let mut health = lock(&site.health);
@@ -543,7 +543,7 @@ impl Faults {
             !matches!(
                 undo,
                 Undo::Start(_)
-                    | Undo::MakeRoom(_)
+                    | Undo::FreeSpace(_)
                     | Undo::Restart(..)
                     | Undo::SpeedUp(_)
                     | Undo::KeepConnections

@@ -54,7 +54,7 @@ pub struct Tuning {
     /// A client's average pause between requests.
     pub rest: Duration,
     /// If it is set, SQLite's connections have only this much memory, and the handles of databases' files close after each use.
-    pub crowded_connection_bytes: Option<usize>,
+    pub scarce_connection_bytes: Option<usize>,
 }
 
 impl Layout {
@@ -158,7 +158,7 @@ impl Tuning {
             far: Duration::from_millis(one_of(&[10, 50, 150])),
             rest: Duration::from_millis(one_of(&[200, 400])),
             // With memory for only a few connections, one may close during a commit, and stay open after it.
-            crowded_connection_bytes: match seed % 9 {
+            scarce_connection_bytes: match seed % 9 {
                 0 => Some(0),
                 3 => Some(100 << 10),
                 6 => Some(250 << 10),

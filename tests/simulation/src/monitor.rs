@@ -35,11 +35,11 @@ fn key(node: &NodeStatus, database: &DatabaseStatus) -> Key {
 #[derive(Debug)]
 pub(crate) struct Monitor {
     time: Arc<Time>,
-    seen: Mutex<Seen>,
+    seen: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct State {
     violation: Option<String>,
     /// The leader of each term.
     leaders: BTreeMap<(CellId, Term), NodeId>,
@@ -68,9 +68,9 @@ impl Monitor {
     pub(crate) fn new(time: Arc<Time>, has_cells: bool) -> Self {
         Self {
             time,
-            seen: Mutex::new(Seen {
+            seen: Mutex::new(State {
                 has_cells,
-                ..Seen::default()
+                ..State::default()
             }),
         }
     }
@@ -80,7 +80,7 @@ impl Monitor {
     }
 
     /// Records and checks a node's status report.
-    pub(crate) fn saw(&self, host: &str, status: NodeStatus) {
+    pub(crate) fn record_status(&self, host: &str, status: NodeStatus) {
         let mut seen = self.lock();
         seen.looks += 1;
         let line = format!("{} {host} {status:?}\n", self.time.ms());
@@ -95,7 +95,7 @@ impl Monitor {
             seen.violate(format!("{} ms: {host}: {violation}", self.time.ms()));
         }
         seen.last.insert(host.to_owned(), status);
-        let Seen { owners, last, .. } = &mut *seen;
+        let State { owners, last, .. } = &mut *seen;
         if let Err(violation) = owners.check(last, self.time.ms()) {
             seen.violate(format!("{} ms: {violation}", self.time.ms()));
         }
@@ -198,12 +198,12 @@ impl Monitor {
         self.lock().leaders.len()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Seen {
+impl State {
     fn trace(&mut self, line: &str) {
         self.trace = xxh3_64_with_seed(line.as_bytes(), self.trace);
     }

@@ -30,7 +30,7 @@ use crate::world::scheduler::{Scheduler, SimThreads};
 use crate::world::time::{SeededRandom, SkewedClock, Time};
 
 /// How often a node's status is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a voter with a wrong clock looks for expired history.
 const SWEEP_EVERY: Duration = Duration::from_secs(7);
 /// The cluster secret.
@@ -99,7 +99,7 @@ impl Site {
         power.wait_for(|power| *power != Power::Off).await?;
         // The order of joining decides the cells' numbers.
         while !self.monitor.may_join(cell_of(self.node)) {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         let environment = self.environment()?;
         let config = self.config(&environment)?;
@@ -122,12 +122,13 @@ impl Site {
         let server = Server::start(setup).await?;
         let (node, voter) = (server.node(), server.voter());
         let stop = CancellationToken::new();
-        let stop_when_told = async {
+        let stop_on_signal = async {
             let _ = power.wait_for(|power| *power == Power::Stopping).await;
             stop.cancel();
         };
         let sweep = self.check_expiry(voter.clone());
-        let beside = async { tokio::join!(self.look(&*node, voter), sweep, stop_when_told) };
+        let beside =
+            async { tokio::join!(self.report_status(&*node, voter), sweep, stop_on_signal) };
         tokio::select! {
             ended = server.serve(listener, stop.clone()) => ended?,
             _ = beside => unreachable!("looks for ever"),
@@ -215,7 +216,7 @@ impl Site {
             feed_bytes: self.tuning.recent_bytes_max,
             ..Sizes::default()
         };
-        let Some(connection_bytes) = self.tuning.crowded_connection_bytes else {
+        let Some(connection_bytes) = self.tuning.scarce_connection_bytes else {
             return Budget::new(sizes);
         };
         (sizes.sql_connection_bytes, sizes.file_handles) = (connection_bytes, 100_000);
@@ -285,7 +286,7 @@ impl Site {
     }
 
     /// Reports the node's status to the monitor at regular times.
-    async fn look(&self, node: &dyn Node, voter: Option<Arc<Primary>>) {
+    async fn report_status(&self, node: &dyn Node, voter: Option<Arc<Primary>>) {
         loop {
             let status = node.status().await;
             let reports_names = status.leading && self.monitor.is_resting();
@@ -299,7 +300,7 @@ impl Site {
             {
                 self.time.was_doubted.store(true, Ordering::Relaxed);
             }
-            self.monitor.saw(&self.name, status);
+            self.monitor.record_status(&self.name, status);
             if let Some(voter) = &voter {
                 self.monitor.saw_cell(voter.directory().own());
             }
@@ -309,7 +310,7 @@ impl Site {
             {
                 self.monitor.saw_names(cell_of(self.node), names);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

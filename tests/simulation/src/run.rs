@@ -14,7 +14,7 @@ use tidemark_protocol::{Incarnation, NodeId, Region};
 use tokio::sync::watch;
 use turmoil::{Builder, Sim};
 
-use crate::clients::{Phase, Table};
+use crate::clients::{Phase, Workload};
 use crate::faults::{DiskFault, Faults};
 use crate::layout::{Layout, Tuning, cell_of};
 use crate::machines::{Machines, Power};
@@ -157,7 +157,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
             has_faults: AtomicBool::new(false),
         }
     });
-    let table = Arc::new(Table {
+    let table = Arc::new(Workload {
         machines,
         layout,
         rest: tuning.rest,
@@ -221,7 +221,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
 struct Runner<'a> {
     sim: Sim<'a>,
     faults: Faults,
-    table: Arc<Table>,
+    table: Arc<Workload>,
     monitor: Arc<Monitor>,
     time: Arc<Time>,
     /// When fault injection ends. Set when the clients start.
@@ -237,7 +237,7 @@ impl Runner<'_> {
                 Phase::Beginning => {}
                 Phase::Healed => {
                     if let Some(machines) = &self.table.machines {
-                        self.faults.step_beside(machines, &mut self.sim, now_ms);
+                        self.faults.step_recovery(machines, &mut self.sim, now_ms);
                     }
                 }
                 Phase::Working => {

@@ -12,7 +12,7 @@ use super::write_script;
 use crate::node::Node;
 
 /// The timeout for sending a libfiu command to a process, in seconds.
-const TOLD_WITHIN_S: &str = "20";
+const TIMEOUT_S: &str = "20";
 
 /// A way to start nodes whose calls can be made to fail.
 #[derive(Debug)]
@@ -79,22 +79,22 @@ impl FailingCalls {
 
     /// Makes every `call` of the node's process fail from now on. A restart clears the fault.
     pub fn fail(&self, node: &Node, call: Call, error: Errno) {
-        self.tell(node, &command(call, error));
+        self.send(node, &command(call, error));
     }
 
     /// Lets these calls succeed again.
-    pub fn mend(&self, node: &Node, call: Call) {
-        self.tell(node, &format!("disable name={}", point(call)));
+    pub fn heal(&self, node: &Node, call: Call) {
+        self.send(node, &format!("disable name={}", point(call)));
     }
 
-    fn tell(&self, node: &Node, command: &str) {
-        let told = Command::new("timeout")
-            .args([TOLD_WITHIN_S, "fiu-ctrl", "-f"])
+    fn send(&self, node: &Node, command: &str) {
+        let sent = Command::new("timeout")
+            .args([TIMEOUT_S, "fiu-ctrl", "-f"])
             .arg(self.pipes())
             .args(["-c", command, &node.pid().to_string()])
             .status();
         assert!(
-            told.expect("run fiu-ctrl").success(),
+            sent.expect("run fiu-ctrl").success(),
             "cannot tell {} to {command}",
             node.name()
         );

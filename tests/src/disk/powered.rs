@@ -22,7 +22,7 @@ use crate::cell::{Cell, Layout};
 use crate::node::Node;
 
 /// Disables the kernel's metadata cache, which would be stale after a power failure.
-const NO_TIME: Duration = Duration::ZERO;
+const NO_CACHE: Duration = Duration::ZERO;
 const BLOCK_BYTES: u32 = 4096;
 /// The simulated duration of a sync, so that the power can fail during one.
 const SYNC_TAKES: Duration = Duration::from_millis(3);
@@ -84,9 +84,9 @@ impl PoweredCell {
              exec '{program}' \"$@\"\n",
             mounts = mounts.display(),
         );
-        let branch_view = directory.path().join("node");
-        write_script(&branch_view, &script);
-        let cell = Cell::of(&branch_view.to_string_lossy(), layout).await;
+        let wrapper = directory.path().join("node");
+        write_script(&wrapper, &script);
+        let cell = Cell::of(&wrapper.to_string_lossy(), layout).await;
         Self {
             cell,
             disks,
@@ -120,7 +120,7 @@ fn disk_of<'d>(disks: &'d [Disk], node: &Node) -> &'d Disk {
 impl Disk {
     fn mount(path: &Path) -> io::Result<Self> {
         let content = Arc::new(Mutex::new(Volatile::new()));
-        let served = Served(Arc::clone(&content));
+        let served = FuseDisk(Arc::clone(&content));
         let mut config = fuser::Config::default();
         config.mount_options = vec![MountOption::FSName("tidemark-test".to_owned())];
         config.n_threads = Some(THREADS);
@@ -149,9 +149,9 @@ impl Drop for Disk {
 }
 
 /// Serves the in-memory disk through FUSE.
-struct Served(Arc<Mutex<Volatile>>);
+struct FuseDisk(Arc<Mutex<Volatile>>);
 
-impl Served {
+impl FuseDisk {
     fn content(&self) -> MutexGuard<'_, Volatile> {
         self.0.lock()
     }
@@ -208,19 +208,19 @@ fn take_time() {
     std::thread::sleep(SYNC_TAKES);
 }
 
-impl Filesystem for Served {
+impl Filesystem for FuseDisk {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let content = self.content();
         let found = content.look_up(parent.0, name);
         match found.and_then(|ino| attributes(&content, ino)) {
-            Some(attributes) => reply.entry(&NO_TIME, &attributes, Generation(0)),
+            Some(attributes) => reply.entry(&NO_CACHE, &attributes, Generation(0)),
             None => reply.error(Errno::ENOENT),
         }
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match attributes(&self.content(), ino.0) {
-            Some(attributes) => reply.attr(&NO_TIME, &attributes),
+            Some(attributes) => reply.attr(&NO_CACHE, &attributes),
             None => reply.error(Errno::ENOENT),
         }
     }
@@ -248,7 +248,7 @@ impl Filesystem for Served {
             content.set_length(ino.0, at(size));
         }
         match attributes(&content, ino.0) {
-            Some(attributes) => reply.attr(&NO_TIME, &attributes),
+            Some(attributes) => reply.attr(&NO_CACHE, &attributes),
             None => reply.error(Errno::ENOENT),
         }
     }
@@ -265,7 +265,7 @@ impl Filesystem for Served {
         let mut content = self.content();
         let ino = content.make(parent.0, name, true);
         let attributes = attributes(&content, ino).expect("it was just made");
-        reply.entry(&NO_TIME, &attributes, Generation(0));
+        reply.entry(&NO_CACHE, &attributes, Generation(0));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -321,7 +321,7 @@ impl Filesystem for Served {
         let ino = content.make(parent.0, name, false);
         let attributes = attributes(&content, ino).expect("it was just made");
         let (handle, flags) = (FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
-        reply.created(&NO_TIME, &attributes, Generation(0), handle, flags);
+        reply.created(&NO_CACHE, &attributes, Generation(0), handle, flags);
     }
 
     fn read(

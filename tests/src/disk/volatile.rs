@@ -27,9 +27,9 @@ pub(super) struct Volatile {
     files: HashMap<Ino, File>,
     directories: HashMap<Ino, Names>,
     /// The durable directory entries.
-    kept: HashMap<Ino, Names>,
+    durable: HashMap<Ino, Names>,
     /// The unsynced directory changes.
-    pending: VecDeque<Naming>,
+    pending: VecDeque<NameChange>,
     next: Ino,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Volatile {
 struct File {
     now: Vec<u8>,
     /// The durable content.
-    kept: Vec<u8>,
+    durable: Vec<u8>,
     /// The unsynced changes.
     pending: VecDeque<Change>,
 }
@@ -51,7 +51,7 @@ enum Change {
 
 /// A directory change. It replaces any existing entry of the same name.
 #[derive(Clone, Debug)]
-enum Naming {
+enum NameChange {
     Directory(Ino),
     Put(Ino, OsString, Ino),
     Remove(Ino, OsString),
@@ -89,7 +89,7 @@ impl Volatile {
         Self {
             files: HashMap::new(),
             directories: empty(),
-            kept: empty(),
+            durable: empty(),
             pending: VecDeque::new(),
             next: ROOT + 1,
         }
@@ -120,16 +120,16 @@ impl Volatile {
         self.next += 1;
         if is_directory {
             self.directories.insert(ino, Names::new());
-            self.pending.push_back(Naming::Directory(ino));
+            self.pending.push_back(NameChange::Directory(ino));
         } else {
             self.files.insert(ino, File::default());
         }
-        self.name(Naming::Put(directory, name.to_owned(), ino));
+        self.name(NameChange::Put(directory, name.to_owned(), ino));
         ino
     }
 
     pub(super) fn remove(&mut self, directory: Ino, name: &OsStr) {
-        self.name(Naming::Remove(directory, name.to_owned()));
+        self.name(NameChange::Remove(directory, name.to_owned()));
     }
 
     /// Renames a file, replacing any at `to`. Returns false if `from` does not exist.
@@ -138,11 +138,11 @@ impl Volatile {
             return false;
         };
         let (from, to) = ((from.0, from.1.to_owned()), (to.0, to.1.to_owned()));
-        self.name(Naming::Move(from, to, ino));
+        self.name(NameChange::Move(from, to, ino));
         true
     }
 
-    fn name(&mut self, naming: Naming) {
+    fn name(&mut self, naming: NameChange) {
         naming.apply(&mut self.directories);
         self.pending.push_back(naming);
     }
@@ -172,7 +172,7 @@ impl Volatile {
         if file.pending.len() > PENDING_MAX
             && let Some(oldest) = file.pending.pop_front()
         {
-            oldest.apply(&mut file.kept);
+            oldest.apply(&mut file.durable);
         }
         true
     }
@@ -182,14 +182,14 @@ impl Volatile {
         let Some(file) = self.files.get_mut(&ino) else {
             return false;
         };
-        let length = file.kept.len();
+        let length = file.durable.len();
         for change in file.pending.drain(..) {
-            change.apply(&mut file.kept);
+            change.apply(&mut file.durable);
         }
-        let is_longer = file.kept.len() > length;
-        let is_named = |naming: &Naming| match naming {
-            Naming::Put(_, _, named) | Naming::Move(_, _, named) => *named == ino,
-            Naming::Directory(_) | Naming::Remove(..) => false,
+        let is_longer = file.durable.len() > length;
+        let is_named = |naming: &NameChange| match naming {
+            NameChange::Put(_, _, named) | NameChange::Move(_, _, named) => *named == ino,
+            NameChange::Directory(_) | NameChange::Remove(..) => false,
         };
         if is_longer || self.pending.iter().any(is_named) {
             self.sync_names();
@@ -200,7 +200,7 @@ impl Volatile {
     /// Makes all names durable.
     pub(super) fn sync_names(&mut self) {
         for naming in self.pending.drain(..) {
-            naming.apply(&mut self.kept);
+            naming.apply(&mut self.durable);
         }
     }
 
@@ -210,12 +210,12 @@ impl Volatile {
         let names = random.usize(0..=self.pending.len());
         lost.names = (self.pending.len() - names) as u64;
         for naming in self.pending.drain(..).take(names) {
-            naming.apply(&mut self.kept);
+            naming.apply(&mut self.durable);
         }
-        self.directories = self.kept.clone();
+        self.directories = self.durable.clone();
         // The probability that an unsynced change survives varies from one failure to the next.
         let chance = random.choice([0.0, 0.1, 0.5, 0.9]).unwrap_or(0.0);
-        let named: Vec<_> = self.kept.values().flat_map(BTreeMap::values).collect();
+        let named: Vec<_> = self.durable.values().flat_map(BTreeMap::values).collect();
         let named: std::collections::HashSet<_> = named.into_iter().copied().collect();
         self.files.retain(|ino, _| named.contains(ino));
         // Sort by inode, so that the result depends only on the seed.
@@ -224,9 +224,9 @@ impl Volatile {
         for (_, file) in files {
             let pending = std::mem::take(&mut file.pending);
             for change in pending {
-                change.survive(&mut file.kept, chance, random, &mut lost);
+                change.survive(&mut file.durable, chance, random, &mut lost);
             }
-            file.now.clone_from(&file.kept);
+            file.now.clone_from(&file.durable);
         }
         lost
     }
@@ -282,7 +282,7 @@ impl Change {
     }
 }
 
-impl Naming {
+impl NameChange {
     fn apply(&self, directories: &mut HashMap<Ino, Names>) {
         match self {
             Self::Directory(ino) => {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::endpoint::Endpoint;
 use super::token::Token;
 use crate::api::Api;
-use crate::history::{Acknowledgement, Entry, Fate, Read, Recorder, Write};
+use crate::history::{Acknowledgement, Entry, Outcome, Read, Recorder, Write};
 
 const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";
 /// The query of every read.
@@ -17,13 +17,13 @@ const VALUES_MAX: u64 = 1_000_000;
 /// Reads per write, on average.
 const READS: u32 = 3;
 /// One in this many REST reads has a short deadline, and fails instead of being forwarded.
-const IMPATIENT: u32 = 8;
-const IMPATIENCE: [(&str, &str); 2] = [
+const FAIL_FAST_ONE_IN: u32 = 8;
+const FAIL_FAST: [(&str, &str); 2] = [
     ("tidemark-deadline", "200ms"),
     ("tidemark-on-miss", "error"),
 ];
 /// The deadline of all other requests: several round trips on the slowest link.
-const PATIENCE: [(&str, &str); 1] = [("tidemark-deadline", "2s")];
+const DEADLINE: [(&str, &str); 1] = [("tidemark-deadline", "2s")];
 
 /// A client that does one thing at a time, in a session that may have others.
 pub(super) struct Requester {
@@ -73,28 +73,28 @@ impl Requester {
     async fn write(&mut self, endpoint: Endpoint, node: &Api, value: u64) {
         let invoked = self.recorder.now();
         let (token, _) = self.token.now();
-        let told = endpoint
-            .ask(node, (INSERT, &[value]), &["place"], (&token, &PATIENCE))
+        let answer = endpoint
+            .ask(node, (INSERT, &[value]), &["place"], (&token, &DEADLINE))
             .await;
-        let fate = match told {
-            Ok(told) => {
-                self.token.observe(&told.bookmark);
-                let [row] = &told.rows[..] else {
-                    panic!("an insert returned {:?}", told.rows)
+        let fate = match answer {
+            Ok(answer) => {
+                self.token.observe(&answer.bookmark);
+                let [row] = &answer.rows[..] else {
+                    panic!("an insert returned {:?}", answer.rows)
                 };
-                Fate::Committed(Acknowledgement {
+                Outcome::Committed(Acknowledgement {
                     place: row.first().copied(),
-                    position: Some(told.bookmark.claimed()),
-                    node: told.node,
+                    position: Some(answer.bookmark.claimed()),
+                    node: answer.node,
                     repeated: false,
                 })
             }
             Err(refused) => {
                 self.recorder.refused(format!("write, {}", refused.reason));
                 if refused.in_doubt {
-                    Fate::Unknown
+                    Outcome::Unknown
                 } else {
-                    Fate::Failed
+                    Outcome::Failed
                 }
             }
         };
@@ -110,16 +110,16 @@ impl Requester {
     }
 
     async fn read(&mut self, endpoint: Endpoint, node: &Api) {
-        let impatient = endpoint == Endpoint::Rest && self.random.u32(..IMPATIENT) == 0;
-        let more: &[(&str, &str)] = if impatient { &IMPATIENCE } else { &PATIENCE };
+        let impatient = endpoint == Endpoint::Rest && self.random.u32(..FAIL_FAST_ONE_IN) == 0;
+        let more: &[(&str, &str)] = if impatient { &FAIL_FAST } else { &DEADLINE };
         let invoked = self.recorder.now();
         let (token, asked) = self.token.now();
-        let told = endpoint
+        let answer = endpoint
             .ask(node, (NEWEST, &[]), &["place", "value"], (&token, more))
             .await;
-        match told {
-            Ok(told) => {
-                self.token.observe(&told.bookmark);
+        match answer {
+            Ok(answer) => {
+                self.token.observe(&answer.bookmark);
                 let entry = |row: &Vec<u64>| Entry {
                     place: row[0],
                     value: row[1],
@@ -129,9 +129,9 @@ impl Requester {
                     asked,
                     invoked,
                     returned: self.recorder.now(),
-                    position: told.bookmark.claimed(),
-                    newest: told.rows.iter().map(entry).collect(),
-                    node: told.node,
+                    position: answer.bookmark.claimed(),
+                    newest: answer.rows.iter().map(entry).collect(),
+                    node: answer.node,
                 });
             }
             Err(refused) => {

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use tidemark_protocol::Bookmark;
 
-use crate::history::Asked;
+use crate::history::Freshness;
 
 const ANYTHING: &str = "first-unconstrained";
 const EVERYTHING: &str = "first-primary";
@@ -35,14 +35,14 @@ impl Token {
     }
 
     /// Returns the token for the next request, and the freshness that it requests.
-    pub(super) fn now(&self) -> (String, Asked) {
+    pub(super) fn now(&self) -> (String, Freshness) {
         let text = self.now.lock().clone();
         let asked = match &*text {
-            ANYTHING => Asked::Anything,
-            EVERYTHING => Asked::Everything,
+            ANYTHING => Freshness::Anything,
+            EVERYTHING => Freshness::Everything,
             bookmark => {
                 let bookmark: Bookmark = bookmark.parse().expect("a node's bookmark");
-                Asked::From(bookmark.claimed())
+                Freshness::From(bookmark.claimed())
             }
         };
         (text, asked)

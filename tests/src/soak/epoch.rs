@@ -9,18 +9,18 @@ use super::fault::{LongLived, SoakFault};
 use super::report::{CheckedEpoch, Report};
 use super::{LOAD, Soak};
 use crate::cell::Cell;
-use crate::history::{Fate, History, check, check_values};
+use crate::history::{History, Outcome, check, check_values};
 use crate::node::Node;
 use crate::workload::{DATABASE, Epoch, Table, Workload, agreed_rows};
 use crate::{agreement, wait};
 
 /// The timeout of every wait, generous for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const DEADLINE: Duration = Duration::from_secs(120);
 /// The longest pause between two faults, and the longest fault.
-const PEACE_MAX: Duration = Duration::from_secs(4);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
 const FAULT_MAX: Duration = Duration::from_secs(6);
 /// How often to check that all clients still run.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What an epoch works on.
 pub(super) struct Run<'a> {
@@ -42,21 +42,21 @@ impl Run<'_> {
     ) -> (Epoch, Option<Position>) {
         let number = epoch.number;
         let workload = Workload::of_epoch(self.cell, self.soak.seed, LOAD, &epoch);
-        let (workload, struck) = self.faults(workload, length).await;
+        let (workload, injected) = self.faults(workload, length).await;
         let (history, next) = workload.end().await;
 
         let nodes: Vec<_> = self.cell.nodes().collect();
         let (rows, reached) = settled_rows(&nodes, number).await;
-        agreement::verified(&nodes, PATIENCE).await;
+        agreement::verified(&nodes, DEADLINE).await;
         let checked = tokio::task::spawn_blocking(move || {
-            let told = check(&history, &rows).into_iter();
+            let result = check(&history, &rows).into_iter();
             let values = check_values(&history, &rows).into_iter();
-            let mut violations: Vec<_> = told
+            let mut violations: Vec<_> = result
                 .map(|one| one.to_string())
                 .chain(values.map(|one| one.to_string()))
                 .collect();
             violations.extend(last.and_then(|last| went_back(&history, last)));
-            CheckedEpoch::of(&history, &struck, violations)
+            CheckedEpoch::of(&history, &injected, violations)
         });
         let checked = checked.await.expect("checking does not fail");
         self.report.lock().checked(number, checked);
@@ -74,15 +74,15 @@ impl Run<'_> {
         length: Duration,
     ) -> (Workload, Vec<(Duration, &'static str)>) {
         let ends = Instant::now() + length;
-        let mut struck = Vec::new();
+        let mut injected = Vec::new();
         progress(&mut workload, "at the beginning").await;
         while Instant::now() < ends {
-            self.rest(&mut workload, PEACE_MAX).await;
+            self.rest(&mut workload, PAUSE_MAX).await;
             let leader = self.cell.leader().await;
             let fault = SoakFault::any(self.cell, self.random, self.long_lived, leader);
             let (_, now) = workload.acknowledged();
-            struck.push((now, fault.name()));
-            self.report.lock().struck(fault.name());
+            injected.push((now, fault.name()));
+            self.report.lock().injected(fault.name());
             let hits_leader = match fault {
                 SoakFault::Voter(_, at) | SoakFault::RestartVoter(at) => at == leader,
                 SoakFault::Power => leader != self.long_lived.voter,
@@ -100,7 +100,7 @@ impl Run<'_> {
             }
             progress(&mut workload, "in peace").await;
         }
-        (workload, struck)
+        (workload, injected)
     }
 
     /// Waits for a random time, and panics if a client ends meanwhile.
@@ -108,7 +108,7 @@ impl Run<'_> {
         let until = Instant::now() + at_most.mul_f64(self.random.f64());
         while Instant::now() < until {
             assert!(!workload.lacks_clients(), "a client has ended");
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -118,7 +118,7 @@ async fn progress(workload: &mut Workload, when: &str) {
     let (before, _) = workload.acknowledged();
     wait::until(
         &format!("a write is acknowledged, {when}"),
-        PATIENCE,
+        DEADLINE,
         async || {
             assert!(!workload.lacks_clients(), "a client has ended");
             (workload.acknowledged().0 > before).then_some(())
@@ -130,10 +130,10 @@ async fn progress(workload: &mut Workload, when: &str) {
 /// Returns an epoch's rows and their position, once all nodes agree. Retries if the position changes meanwhile, because a write with
 /// an unknown outcome may commit after its client has stopped.
 async fn settled_rows(nodes: &[&Node], epoch: u32) -> (Vec<crate::history::Entry>, Position) {
-    wait::until("all nodes have the same rows", PATIENCE, async || {
-        let before = agreement::settled(nodes, PATIENCE).await;
+    wait::until("all nodes have the same rows", DEADLINE, async || {
+        let before = agreement::settled(nodes, DEADLINE).await;
         let rows = agreed_rows(nodes, epoch).await;
-        let after = agreement::settled(nodes, PATIENCE).await;
+        let after = agreement::settled(nodes, DEADLINE).await;
         let catalogue = DatabaseId::CATALOGUE.to_string();
         let (_, reached) = *after.iter().find(|(uuid, _)| *uuid != catalogue)?;
         (before == after).then_some((rows, reached))
@@ -145,8 +145,8 @@ async fn settled_rows(nodes: &[&Node], epoch: u32) -> (Vec<crate::history::Entry
 fn went_back(history: &History, last: Position) -> Option<String> {
     let read = history.reads.iter().map(|read| read.position);
     let written = history.writes.iter().filter_map(|write| match &write.fate {
-        Fate::Committed(told) => told.position,
-        Fate::Failed | Fate::Unknown => None,
+        Outcome::Committed(result) => result.position,
+        Outcome::Failed | Outcome::Unknown => None,
     });
     let mut all = read.chain(written);
     let older = all.find(|position| !position.reached(&last))?;
@@ -156,7 +156,7 @@ fn went_back(history: &History, last: Position) -> Option<String> {
 }
 
 async fn drop_table(cell: &Cell, epoch: u32) {
-    agreed(cell, &Table::of(epoch).drop).await;
+    run_and_settle(cell, &Table::of(epoch).drop).await;
 }
 
 /// Makes the table of an epoch, and the database before the first.
@@ -165,16 +165,16 @@ pub(super) async fn make_table(cell: &Cell, epoch: u32) {
         let leader = cell.leader().await;
         cell.voters[leader].api().create(DATABASE).await;
     }
-    agreed(cell, &Table::of(epoch).create).await;
+    run_and_settle(cell, &Table::of(epoch).create).await;
 }
 
 /// Retries idempotent SQL until it succeeds, and waits until all nodes have applied it.
-async fn agreed(cell: &Cell, sql: &str) {
-    wait::until(sql, PATIENCE, async || {
+async fn run_and_settle(cell: &Cell, sql: &str) {
+    wait::until(sql, DEADLINE, async || {
         let database = cell.client(0).database(DATABASE);
         database.exec(sql).await.ok().map(|_| ())
     })
     .await;
     let nodes: Vec<_> = cell.nodes().collect();
-    agreement::settled(&nodes, PATIENCE).await;
+    agreement::settled(&nodes, DEADLINE).await;
 }

@@ -9,9 +9,9 @@ use serde::Serialize;
 use tokio::task::JoinError;
 
 use super::Soak;
-use super::samples::{Life, Samples};
+use super::samples::{ProcessSamples, Samples};
 use super::trend::{Series, Trend};
-use crate::history::{Fate, History, Summary};
+use crate::history::{History, Outcome, Summary};
 
 /// The most violations whose text is kept.
 const SHOWN_MAX: usize = 100;
@@ -100,16 +100,16 @@ pub(super) struct CheckedEpoch {
 }
 
 impl CheckedEpoch {
-    /// Summarizes `history`. `struck` has the time and name of each fault.
+    /// Summarizes `history`. `injected` has the time and name of each fault.
     pub(super) fn of(
         history: &History,
-        struck: &[(Duration, &'static str)],
+        injected: &[(Duration, &'static str)],
         violations: Vec<String>,
     ) -> Self {
         let summary = Summary::of(history);
         Self {
             counts: summary.counts(),
-            silence: longest_silence(history, struck),
+            silence: longest_silence(history, injected),
             gaps: summary.gaps(),
             violations,
         }
@@ -119,9 +119,9 @@ impl CheckedEpoch {
 /// Returns the longest gap between two acknowledgements, and the last fault before its end.
 fn longest_silence(
     history: &History,
-    struck: &[(Duration, &'static str)],
+    injected: &[(Duration, &'static str)],
 ) -> (Duration, &'static str) {
-    let committed = |write: &&crate::history::Write| matches!(write.fate, Fate::Committed(_));
+    let committed = |write: &&crate::history::Write| matches!(write.fate, Outcome::Committed(_));
     let writes = history.writes.iter().filter(committed);
     let mut answers: Vec<_> = writes.map(|write| write.returned).collect();
     answers.sort_unstable();
@@ -130,7 +130,7 @@ fn longest_silence(
     let Some(&[before, after]) = longest else {
         return (Duration::ZERO, "");
     };
-    let fault = struck.iter().rev().find(|(at, _)| *at < after);
+    let fault = injected.iter().rev().find(|(at, _)| *at < after);
     (after - before, fault.map_or("none", |(_, name)| name))
 }
 
@@ -166,7 +166,7 @@ impl Report {
         self.grown.is_empty()
     }
 
-    pub(super) fn struck(&mut self, fault: &'static str) {
+    pub(super) fn injected(&mut self, fault: &'static str) {
         *self.faults.entry(fault).or_default() += 1;
     }
 
@@ -227,7 +227,7 @@ impl Report {
         self.grown = self.processes.iter().flat_map(NodeTrend::grown).collect();
     }
 
-    fn trend(&self, life: &Life) -> Option<NodeTrend> {
+    fn trend(&self, life: &ProcessSamples) -> Option<NodeTrend> {
         let of = |series: &Series| series.trend(self.warm_up);
         let trend = NodeTrend {
             node: life.node.clone(),

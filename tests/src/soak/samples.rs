@@ -17,7 +17,7 @@ use crate::node::{Node, Running};
 /// Shortest time between two measurements.
 const EVERY_MIN: Duration = Duration::from_secs(2);
 /// Most measurements of a run; a longer one is measured less often.
-const MOST: u32 = 2000;
+const SAMPLES_MAX: u32 = 2000;
 /// The name of this process in the report.
 const CHECKER: &str = "the checker";
 
@@ -33,14 +33,14 @@ pub(super) struct Samples {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Measured {
     /// The samples of every process, past and present.
-    pub(super) lives: Vec<Life>,
+    pub(super) lives: Vec<ProcessSamples>,
     /// By node, MiB of its files over the whole run.
     pub(super) disks: Vec<(String, Series)>,
 }
 
 /// The samples of one process. Times are from its start.
 #[derive(Clone, Debug)]
-pub(super) struct Life {
+pub(super) struct ProcessSamples {
     /// The node.
     pub(super) node: String,
     /// Which of the node's processes, from 1.
@@ -81,7 +81,7 @@ impl Samples {
         let replicas = replicas.map(|(at, node)| subject(node, at == long_lived.replica));
         let subjects: Vec<_> = voters.chain(replicas).collect();
         let shared = Arc::new(Mutex::new(Measured::default()));
-        let every = EVERY_MIN.max(soak.duration / MOST);
+        let every = EVERY_MIN.max(soak.duration / SAMPLES_MAX);
         let (stop, stopped) = mpsc::channel();
         let thread = std::thread::spawn({
             let shared = Arc::clone(&shared);
@@ -135,12 +135,14 @@ impl Measured {
     fn process(&mut self, node: &str, is_long_lived: bool, pid: u32) {
         let now = Instant::now();
         // Skip a process that has just exited.
-        let Some(taken) = Taken::by(pid) else { return };
+        let Some(taken) = ResourceUse::by(pid) else {
+            return;
+        };
         let mut lives = self.lives.iter().rev();
         let last = lives.find(|life| life.node == node);
         let number = last.map_or(0, |life| life.number);
         if last.is_none_or(|life| life.pid != pid) {
-            self.lives.push(Life {
+            self.lives.push(ProcessSamples {
                 node: node.to_owned(),
                 number: number + 1,
                 is_long_lived,
@@ -164,14 +166,14 @@ impl Measured {
 }
 
 /// A process's current resource use.
-struct Taken {
+struct ResourceUse {
     resident: f64,
     anonymous: f64,
     files: f64,
     threads: f64,
 }
 
-impl Taken {
+impl ResourceUse {
     #[expect(clippy::cast_precision_loss, reason = "numbers of files are small")]
     fn by(pid: u32) -> Option<Self> {
         let process = Path::new("/proc").join(pid.to_string());
@@ -197,8 +199,8 @@ fn disk_bytes(directory: &Path) -> u64 {
         return 0;
     };
     let bytes = entries.flatten().map(|entry| match entry.metadata() {
-        Ok(told) if told.is_dir() => disk_bytes(&entry.path()),
-        Ok(told) => told.blocks() * 512,
+        Ok(meta) if meta.is_dir() => disk_bytes(&entry.path()),
+        Ok(meta) => meta.blocks() * 512,
         Err(_) => 0,
     });
     bytes.sum()
@@ -217,7 +219,7 @@ mod tests {
 
     #[test]
     fn files_that_are_opened_and_bytes_that_are_written_are_seen() {
-        let before = Taken::by(std::process::id()).unwrap();
+        let before = ResourceUse::by(std::process::id()).unwrap();
         let directory = tempfile::tempdir().unwrap();
         let inner = directory.path().join("inner");
         std::fs::create_dir(&inner).unwrap();
@@ -226,7 +228,7 @@ mod tests {
         let open: Vec<_> = (0..100)
             .map(|_| std::fs::File::open(&path).unwrap())
             .collect();
-        let after = Taken::by(std::process::id()).unwrap();
+        let after = ResourceUse::by(std::process::id()).unwrap();
         assert!(after.files > before.files + 50.0, "{} files", open.len());
         assert!(after.threads >= 1.0 && after.resident >= after.anonymous);
         assert!(mib(disk_bytes(directory.path())) >= 1.0);

@@ -58,8 +58,8 @@ impl Series {
             } else {
                 0.0
             },
-            early: middle(&values[..quarter]),
-            late: middle(&values[values.len() - quarter..]),
+            early: median(&values[..quarter]),
+            late: median(&values[values.len() - quarter..]),
             most: values
                 .iter()
                 .map(|(_, value)| *value)
@@ -69,7 +69,7 @@ impl Series {
 }
 
 /// The median of a non-empty slice.
-fn middle(values: &[(f64, f64)]) -> f64 {
+fn median(values: &[(f64, f64)]) -> f64 {
     let mut values: Vec<f64> = values.iter().map(|(_, value)| *value).collect();
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{DATABASE, Table, Workload, assert_sound, entries, one_node};
-use crate::history::{Fate, Moment};
+use crate::history::{Moment, Outcome};
 use crate::node::Node;
 
 /// Writes that are sent once more to the restored node.
@@ -19,13 +19,13 @@ impl Workload {
         let last = rows.len() as u64;
         let mut lost = Vec::new();
         for write in &mut history.writes {
-            if matches!(&write.fate, Fate::Committed(told) if told.place > Some(last)) {
+            if matches!(&write.fate, Outcome::Committed(ack) if ack.place > Some(last)) {
                 assert!(
                     write.returned > kept,
                     "lost, though it was copied: {write:?}"
                 );
                 lost.push(write.returned);
-                write.fate = Fate::Unknown;
+                write.fate = Outcome::Unknown;
             }
         }
         history.reads.retain(|read| read.rows() <= last);

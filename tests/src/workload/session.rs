@@ -2,15 +2,15 @@
 
 use tidemark_client::SessionStart;
 
-use super::Carried;
+use super::ClientState;
 use super::worker::Worker;
-use crate::history::Asked;
+use crate::history::Freshness;
 
 /// Reads per write, on average.
 const READS: u32 = 3;
 
 /// Runs until the clients are stopped.
-pub(super) async fn run(mut worker: Worker) -> Carried {
+pub(super) async fn run(mut worker: Worker) -> ClientState {
     while !worker.stopped() {
         let newest = worker.carried.newest;
         let start = newest.map_or(SessionStart::Unconstrained, |bookmark| {
@@ -20,7 +20,9 @@ pub(super) async fn run(mut worker: Worker) -> Carried {
             let value = worker.value();
             worker.write(None, Some(&start), value).await
         } else {
-            let asked = newest.map_or(Asked::Anything, |bookmark| Asked::From(bookmark.claimed()));
+            let asked = newest.map_or(Freshness::Anything, |bookmark| {
+                Freshness::From(bookmark.claimed())
+            });
             worker.read(Some(start), asked, true).await
         };
         worker.carried.newest = reached.or(newest);

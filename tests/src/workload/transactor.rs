@@ -7,9 +7,9 @@ use serde_json::Value;
 use tidemark_protocol::{Bookmark, FailureKind, headers};
 
 use super::worker::Worker;
-use super::{Carried, DATABASE};
+use super::{ClientState, DATABASE};
 use crate::api::Api;
-use crate::history::{Dialogue, Plan, Reply};
+use crate::history::{Plan, Reply, TransactionDriver};
 
 const HEADERS: [(&str, &str); 2] = [
     ("content-type", "application/json"),
@@ -17,21 +17,21 @@ const HEADERS: [(&str, &str); 2] = [
 ];
 
 /// Runs until the clients are stopped.
-pub(super) async fn run(mut worker: Worker, nodes: Arc<[Api]>) -> Carried {
+pub(super) async fn run(mut worker: Worker, nodes: Arc<[Api]>) -> ClientState {
     let recorder = Arc::clone(&worker.recorder);
     while !worker.stopped() {
         let value = worker.value();
         let plan = Plan::any(|bound| worker.random.usize(..bound));
-        let mut dialogue = Dialogue::new(&worker.table.name, value, plan, &recorder);
-        while let Some(request) = dialogue.request() {
+        let mut driver = TransactionDriver::new(&worker.table.name, value, plan, &recorder);
+        while let Some(request) = driver.request() {
             let node = worker.random.choice(nodes.iter());
             let sent = recorder.now();
             let reply = ask(node.expect("there are nodes"), &request).await;
             let is_refused = matches!(reply, Reply::Refused { .. });
-            let heard = dialogue.hear(&recorder, sent, reply);
-            assert_eq!(heard, Ok(()), "client {}", worker.number);
+            let result = driver.on_reply(&recorder, sent, reply);
+            assert_eq!(result, Ok(()), "client {}", worker.number);
             if worker.stopped() {
-                dialogue.hurry(&recorder);
+                driver.abort(&recorder);
             } else if is_refused {
                 worker.rest().await;
             }

@@ -8,8 +8,8 @@ use tidemark_client::{Answers, Client, Error, FailureKind, RequestId, SessionSta
 use tidemark_protocol::Bookmark;
 
 use super::table::Table;
-use super::{Carried, DATABASE};
-use crate::history::{Acknowledgement, Asked, Entry, Fate, Read, Recorder, Write};
+use super::{ClientState, DATABASE};
+use crate::history::{Acknowledgement, Entry, Freshness, Outcome, Read, Recorder, Write};
 
 /// The size of each client's private range of values.
 const VALUES_MAX: u64 = 1_000_000;
@@ -20,7 +20,7 @@ const GIVE_UP: f64 = 0.25;
 pub(super) struct Worker {
     pub(super) number: u32,
     pub(super) table: Arc<Table>,
-    pub(super) carried: Carried,
+    pub(super) carried: ClientState,
     pub(super) random: fastrand::Rng,
     /// One client per node, which uses only that node or tries it first. Each request picks one at random.
     pub(super) choice: Arc<[Client]>,
@@ -78,7 +78,7 @@ impl Worker {
             let error = match batch.request_id(request).await {
                 Ok(answers) => {
                     reached = answers.bookmark.is_some().then(|| bookmark(&answers));
-                    break Fate::Committed(acknowledgement(&answers, reached));
+                    break Outcome::Committed(acknowledgement(&answers, reached));
                 }
                 Err(error) => error,
             };
@@ -86,7 +86,11 @@ impl Worker {
             doubt |= error.may_have_happened();
             // Do not retry once the workload is stopping.
             if self.stopped() || !doubt || self.random.f64() < GIVE_UP {
-                break if doubt { Fate::Unknown } else { Fate::Failed };
+                break if doubt {
+                    Outcome::Unknown
+                } else {
+                    Outcome::Failed
+                };
             }
             self.rest().await;
         };
@@ -106,7 +110,7 @@ impl Worker {
     pub(super) async fn read(
         &mut self,
         start: Option<SessionStart>,
-        asked: Asked,
+        asked: Freshness,
         in_session: bool,
     ) -> Option<Bookmark> {
         let database = self.any().database(DATABASE);

@@ -132,7 +132,7 @@ impl EmbeddedReplica {
     const FRAME_HEADER: usize = 24;
 
     async fn get(url: String) -> (u16, Vec<u8>) {
-        tidemark_net::choose_cryptography();
+        tidemark_net::install_crypto_provider();
         let answer = reqwest::get(url).await.expect("an answer");
         (
             answer.status().as_u16(),

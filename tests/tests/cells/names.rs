@@ -5,7 +5,7 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_protocol::crc::MessageCrc;
-use tidemark_protocol::headers::{CELL, FORWARDED_BY, GUARD};
+use tidemark_protocol::headers::{CELL, CRC_HEADER, FORWARDED_BY};
 use tidemark_tests::{Api, Cells, Point, Reply, wait};
 
 use crate::node_program;
@@ -311,7 +311,7 @@ async fn creation_that_reached_the_wrong_cell_may_be_tried_again() {
         .iter()
         .map(|(name, value)| (*name, value.as_bytes()));
     let guard = MessageCrc::of(&["POST", &path], sent, None).to_string();
-    headers.push((GUARD, &guard));
+    headers.push((CRC_HEADER, &guard));
     let body = json!({ "name": "shop", "cell": 1 }).to_string();
     let refused = home.send(Method::POST, &path, &headers, body).await;
     let refused = refused.unwrap();

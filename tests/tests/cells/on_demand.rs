@@ -295,7 +295,7 @@ async fn cell_that_lost_data_is_refused_until_it_is_recovered() {
     let shop = create(&api, "shop", 0).await;
     let kept = set(&api, "shop", "kept").await;
     cluster.voters[0][0].stop().await;
-    cluster.voters[0][0].keep_disk();
+    cluster.voters[0][0].save_disk();
     cluster.start_cell(0).await;
     cluster.add_replica("ENAM", 0, &[ASKED]).await;
     let (voter, replica) = (&mut cluster.voters[0][0], &cluster.replicas[0]);
@@ -306,7 +306,7 @@ async fn cell_that_lost_data_is_refused_until_it_is_recovered() {
 
     let losses = [
         (Node::lose_disk as fn(&Node), "another cluster"),
-        (Node::lose_since_kept, "old copy of its disk"),
+        (Node::roll_back_disk, "old copy of its disk"),
     ];
     for (lose, reason) in losses {
         voter.kill();

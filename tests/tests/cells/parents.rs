@@ -76,7 +76,7 @@ impl Counter {
     }
 
     /// Waits until both child replicas locally serve values written after this call.
-    async fn goes_on(&self) {
+    async fn progresses(&self) {
         let goal = self.written.borrow().len() + 10;
         let is_reached = async || self.proved.iter().all(|it| it.get() >= goal).then_some(());
         wait::soon("both children prove new values", is_reached).await;
@@ -167,21 +167,21 @@ async fn killed_parents_set_no_session_back_and_break_no_bound() {
         proved: Default::default(),
     };
     let faults = async {
-        counter.goes_on().await;
+        counter.progresses().await;
         cluster.replicas[first].kill();
         feeds(&cluster.replicas[second], 2).await;
-        counter.goes_on().await;
+        counter.progresses().await;
         cluster.replicas[second].kill();
-        counter.goes_on().await;
+        counter.progresses().await;
         // The parent restarts with an older state than its children have.
         cluster.replicas[first].start();
         feeds(&cluster.replicas[first], 2).await;
         let leader = cluster.leader(0).await;
         feeds(&cluster.voters[0][leader], 1).await;
-        counter.goes_on().await;
+        counter.progresses().await;
         // The children learn the next leader from their parent.
         cluster.voters[0][leader].stop().await;
-        counter.goes_on().await;
+        counter.progresses().await;
     };
     tokio::select! {
         never = counter.write() => match never {},
@@ -361,7 +361,7 @@ async fn replica_secret_opens_the_stream_settings_and_names_and_no_other_route()
     let cluster =
         Cells::with_flags(node_program(), &[("ENAM", 1), ("WEUR", 1)], &REPLICA_SECRET).await;
     let uuid = cluster.create("shop", 0).await;
-    tidemark_net::choose_cryptography();
+    tidemark_net::install_crypto_provider();
     let client = reqwest::Client::builder()
         .no_proxy()
         .build()

@@ -62,8 +62,8 @@ async fn every_change_comes_once_and_in_order_and_no_answer_goes_back() {
     });
     let watcher = |first| tokio::spawn(follow(cell.client(first), written.clone()));
     let watchers: Vec<_> = (0..urls.len()).map(watcher).collect();
-    let wishes = Arc::new(Wishes::default());
-    let writer = tokio::spawn(write(client, Arc::clone(&wishes), sender));
+    let controls = Arc::new(Controls::default());
+    let writer = tokio::spawn(write(client, Arc::clone(&controls), sender));
 
     let kills = rounds(3);
     for round in 0..kills {
@@ -71,7 +71,7 @@ async fn every_change_comes_once_and_in_order_and_no_answer_goes_back() {
         let mut parked = Consumer::new(&urls, random.fork(), &written);
         if round % 2 == 1 {
             parked.read_until(|it| it.count.is_some()).await;
-            wishes.large.store(true, Ordering::Relaxed);
+            controls.large.store(true, Ordering::Relaxed);
         }
         parked.read_until(|it| it.has_a_part).await;
         let leader = cell.leader().await;
@@ -96,7 +96,7 @@ async fn every_change_comes_once_and_in_order_and_no_answer_goes_back() {
         );
     }
 
-    wishes.stop.store(true, Ordering::Relaxed);
+    controls.stop.store(true, Ordering::Relaxed);
     writer.await.expect("the writer");
     for watcher in watchers {
         watcher.await.expect("a watch");
@@ -113,14 +113,14 @@ async fn every_change_comes_once_and_in_order_and_no_answer_goes_back() {
 
 /// Flags by which the test controls its writer task.
 #[derive(Default)]
-struct Wishes {
+struct Controls {
     large: AtomicBool,
     stop: AtomicBool,
 }
 
-async fn write(client: Client, wishes: Arc<Wishes>, written: watch::Sender<Vec<Bookmark>>) {
-    while !wishes.stop.load(Ordering::Relaxed) {
-        let is_large = wishes.large.swap(false, Ordering::Relaxed);
+async fn write(client: Client, controls: Arc<Controls>, written: watch::Sender<Vec<Bookmark>>) {
+    while !controls.stop.load(Ordering::Relaxed) {
+        let is_large = controls.large.swap(false, Ordering::Relaxed);
         let sql = [WRITE, if is_large { LARGE_WRITE } else { "" }].concat();
         let bookmark = commit(&client, &sql).await;
         written.send_modify(|all| all.push(bookmark));

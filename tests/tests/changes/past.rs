@@ -336,11 +336,11 @@ async fn a_stream_crosses_recoveries_and_refuses_what_they_lost() {
 
     // The voter goes back to a copy of its disk, and writes another state under the same number.
     node.stop().await;
-    node.keep_disk();
+    node.save_disk();
     start(&mut node).await;
     let mut lost = vec![lose(&node).await];
     node.kill();
-    node.lose_since_kept();
+    node.roll_back_disk();
     start(&mut node).await;
     counter.count(&node, 2).await;
     counter

@@ -432,7 +432,7 @@ async fn connections_outlast_a_lost_cell_unless_they_saw_a_lost_write() {
         bookmarks.push(write(&cells.voters[1][0], name, TABLE).await);
     }
     cells.voters[1][0].stop().await;
-    cells.voters[1][0].keep_disk();
+    cells.voters[1][0].save_disk();
     cells.start_cell(1).await;
     cells
         .add_replica("APAC", 0, &["--pin=whole", "--pin=cut"])
@@ -453,7 +453,7 @@ async fn connections_outlast_a_lost_cell_unless_they_saw_a_lost_write() {
     for connection in whole.iter_mut().flat_map(Subscribers::all) {
         assert_eq!(connection.next_with("/message").await["type"], "stale");
     }
-    cells.voters[1][0].lose_since_kept();
+    cells.voters[1][0].roll_back_disk();
     cells.recover(1, "ENAM").await;
     insert(&cells.voters[1][0], "whole").await;
     for subscribers in &mut whole {

@@ -12,7 +12,7 @@ const COUNT: &str = "SELECT count(*) AS n FROM t";
 
 /// The outcome of a replica read with the staleness limit [`BOUND`].
 #[derive(Debug, PartialEq, Eq)]
-enum Said {
+enum Served {
     /// Served locally: the row count, and the maximum staleness in milliseconds.
     Here(u64, u64),
     /// Forwarded to the primary: the row count, and the reason for forwarding.
@@ -21,7 +21,7 @@ enum Said {
     Nothing(String),
 }
 
-async fn ask(api: &Api, on_miss: &str) -> Said {
+async fn ask(api: &Api, on_miss: &str) -> Served {
     let request = api
         .query("shop", COUNT)
         .header(
@@ -32,7 +32,7 @@ async fn ask(api: &Api, on_miss: &str) -> Said {
         .header("tidemark-deadline", "400ms");
     let reply = request.send().await.expect("the node answers");
     if let Some(kind) = reply.header("tidemark-failure") {
-        return Said::Nothing(kind.to_owned());
+        return Served::Nothing(kind.to_owned());
     }
     let rows = reply.rows()[0]["n"].as_u64().expect("a number");
     let delivered = reply.header("tidemark-delivered").expect("it says what");
@@ -43,10 +43,10 @@ async fn ask(api: &Api, on_miss: &str) -> Said {
         found.map(|(_, value)| value.to_owned())
     };
     match part("forwarded") {
-        Some(why) => Said::Primary(rows, why),
+        Some(why) => Served::Primary(rows, why),
         None => {
             let staleness = part("staleness-ms").expect("a bound");
-            Said::Here(rows, staleness.parse().expect("a number"))
+            Served::Here(rows, staleness.parse().expect("a number"))
         }
     }
 }
@@ -62,7 +62,7 @@ async fn started() -> LaggingCluster {
         .await;
     let replica = cluster.replicas[0].api();
     wait::soon("the replica answers within the bound", async || {
-        matches!(ask(&replica, "forward").await, Said::Here(0, _)).then_some(())
+        matches!(ask(&replica, "forward").await, Served::Here(0, _)).then_some(())
     })
     .await;
     cluster
@@ -80,7 +80,7 @@ async fn insert(primary: &Node) {
 async fn proved(replica: &Api) -> Instant {
     wait::soon("the replica answers within the bound", async || {
         let asked = Instant::now();
-        let Said::Here(_, staleness_ms) = ask(replica, "forward").await else {
+        let Served::Here(_, staleness_ms) = ask(replica, "forward").await else {
             return None;
         };
         Some(asked - Duration::from_millis(staleness_ms + 1))
@@ -93,29 +93,29 @@ async fn refuses_once_the_bound_has_passed(replica: &Api, proved: Instant, cut: 
     wait::soon("the replica refuses", async || {
         let asked = cut.elapsed();
         match ask(replica, "error").await {
-            Said::Here(..) => {
+            Served::Here(..) => {
                 assert!(asked < BOUND, "answered {asked:?} after the cut");
                 None
             }
-            Said::Nothing(kind) => {
+            Served::Nothing(kind) => {
                 assert_eq!(kind, "stale");
                 Some(())
             }
-            said @ Said::Primary(..) => panic!("{said:?}"),
+            said @ Served::Primary(..) => panic!("{said:?}"),
         }
     })
     .await;
     let age = proved.elapsed();
     assert!(age > BOUND, "refused with a proof of {age:?} ago");
     let said = ask(replica, "stale").await;
-    let Said::Here(rows, staleness_ms) = said else {
+    let Served::Here(rows, staleness_ms) = said else {
         panic!("{said:?}");
     };
     assert_eq!(rows, 0);
     let staleness_ms = u128::from(staleness_ms);
     assert!(staleness_ms > BOUND.as_millis(), "{staleness_ms}");
     let said = ask(replica, "forward").await;
-    let Said::Nothing(kind) = said else {
+    let Served::Nothing(kind) = said else {
         panic!("nobody can be asked, and it said {said:?}");
     };
     assert_ne!(kind, "stale");
@@ -123,7 +123,7 @@ async fn refuses_once_the_bound_has_passed(replica: &Api, proved: Instant, cut: 
 
 async fn fresh_again(replica: &Api) {
     wait::soon("the replica has what it missed", async || {
-        matches!(ask(replica, "forward").await, Said::Here(1, _)).then_some(())
+        matches!(ask(replica, "forward").await, Served::Here(1, _)).then_some(())
     })
     .await;
     let read = replica
@@ -153,7 +153,7 @@ async fn replica_that_is_cut_off_answers_within_the_bound_only_as_long_as_that_l
     // Another replica, whose link is intact, has the write within the bound.
     let other = cluster.replicas[1].api();
     wait::soon("another replica has it", async || {
-        matches!(ask(&other, "error").await, Said::Here(1, _)).then_some(())
+        matches!(ask(&other, "error").await, Served::Here(1, _)).then_some(())
     })
     .await;
     cluster.links[0].relay.heal_both();

@@ -10,9 +10,9 @@ use crate::node_program;
 const WRITES: usize = 300;
 
 /// A process that is killed if the test fails.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // The process has already exited, unless the test failed.
         let _ = self.0.kill();
@@ -38,7 +38,7 @@ async fn a_node_at_work_logs_no_line_for_each_write_and_stops_without_a_complain
         .stderr(std::fs::File::create(&log).expect("a file"))
         .spawn()
         .expect("start a node");
-    let mut node = Killed(process);
+    let mut node = KillOnDrop(process);
     let api = Api::new(&format!("http://{address}"));
     wait::soon("the node is ready", async || {
         (api.get("/ready").await.ok()?.status == 200).then_some(())
@@ -144,7 +144,7 @@ async fn node_whose_log_nobody_reads_goes_on_and_counts_what_it_drops() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("start a node");
-    let mut node = Killed(process);
+    let mut node = KillOnDrop(process);
     let api = Api::new(&format!("http://{address}"));
     wait::soon("the node is ready", async || {
         (api.get("/ready").await.ok()?.status == 200).then_some(())

@@ -237,7 +237,7 @@ async fn secrets_change_under_load_without_a_failed_request() {
             1
         }
     });
-    load.goes_on().await;
+    load.progresses().await;
 
     // Rotate the signing key: add the new key, switch to its tokens, then remove the old key.
     let key = cluster.home.path().join("key.pem").display().to_string();
@@ -247,7 +247,7 @@ async fn secrets_change_under_load_without_a_failed_request() {
     let successor = ["token", "create", "--key", &key, "--schema", "shop"];
     let successor = tidemark(&successor).trim_end().to_owned();
     token.lock().expect("a token").clone_from(&successor);
-    load.goes_on().await;
+    load.progresses().await;
     cluster.change(&[("token-keys.pem", &new)]).await;
 
     let [of_voters, of_replicas] = ["cluster-secret", "replica-secret"].map(|file| {
@@ -262,7 +262,7 @@ async fn secrets_change_under_load_without_a_failed_request() {
                 ("replica-secret", of_replicas),
             ])
             .await;
-        load.goes_on().await;
+        load.progresses().await;
     }
     let served = load.end().await;
 

@@ -50,7 +50,7 @@ impl Steady {
     }
 
     /// Waits until every node has served some more.
-    pub(crate) async fn goes_on(&self) {
+    pub(crate) async fn progresses(&self) {
         let before: Vec<_> = self.counts().collect();
         wait::soon("every node serves", async || {
             let mut pairs = self.counts().zip(&before);

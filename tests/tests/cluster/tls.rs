@@ -19,7 +19,7 @@ fn load(cell: &Cell, roots: &Path) -> Steady {
     let roots = roots.to_owned();
     Steady::begin(urls.len(), move |at| {
         // Reload the trusted roots, because that file is rotated too.
-        let api = Api::believing(&urls[at], &roots);
+        let api = Api::with_roots(&urls[at], &roots);
         async move {
             for _ in 0..ON_A_CONNECTION {
                 let sql = format!("INSERT INTO visit (node) VALUES ({at}) RETURNING id");
@@ -31,7 +31,7 @@ fn load(cell: &Cell, roots: &Path) -> Steady {
 }
 
 /// Waits until each node has logged `what` more than `before` times.
-async fn all_say(cell: &Cell, what: &str, before: usize) {
+async fn all_log(cell: &Cell, what: &str, before: usize) {
     for node in cell.nodes() {
         wait::soon(&format!("{}: {what}", node.name()), async || {
             (node.log().matches(what).count() > before).then_some(())
@@ -66,17 +66,17 @@ async fn certificates_and_their_authority_change_under_load_without_a_failed_req
     );
 
     let load = load(&cell, &authority.roots());
-    load.goes_on().await;
+    load.progresses().await;
     authority.renew();
-    all_say(&cell, SHOWN, 0).await;
-    load.goes_on().await;
-    authority.hand_over();
-    all_say(&cell, BELIEVED, 0).await;
+    all_log(&cell, SHOWN, 0).await;
+    load.progresses().await;
+    authority.rotate();
+    all_log(&cell, BELIEVED, 0).await;
     authority.renew();
-    all_say(&cell, SHOWN, 1).await;
-    authority.forget_former();
-    all_say(&cell, BELIEVED, 1).await;
-    load.goes_on().await;
+    all_log(&cell, SHOWN, 1).await;
+    authority.distrust_previous();
+    all_log(&cell, BELIEVED, 1).await;
+    load.progresses().await;
     let served = load.end().await;
 
     // Restart nodes to force new handshakes between them, which trust only the new authority.

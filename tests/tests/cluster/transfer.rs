@@ -54,12 +54,12 @@ fn script(bytes: usize, mut choice: fastrand::Rng) -> String {
 }
 
 /// The latencies and failures of a reader or the writer.
-struct Found {
+struct Stats {
     latencies: Histogram<u64>,
     failures: Vec<String>,
 }
 
-impl Found {
+impl Stats {
     fn none() -> Self {
         Self {
             latencies: Histogram::new(3).expect("three digits are few enough"),
@@ -73,7 +73,7 @@ impl Found {
         self.failures.extend(outcome.err());
     }
 
-    fn told(&self) -> String {
+    fn summary(&self) -> String {
         let at = |quantile| self.latencies.value_at_quantile(quantile) / 1000;
         let (count, max) = (self.latencies.len(), self.latencies.max() / 1000);
         format!(
@@ -107,8 +107,8 @@ impl Load {
 }
 
 /// Reads a row in a loop: without a session, or in unconstrained sessions.
-async fn read(api: Api, session: bool, mut choice: fastrand::Rng, load: Arc<Load>) -> Found {
-    let mut found = Found::none();
+async fn read(api: Api, session: bool, mut choice: fastrand::Rng, load: Arc<Load>) -> Stats {
+    let mut found = Stats::none();
     let mut pace = tokio::time::interval(READ_EVERY);
     while !load.stop.load(Ordering::Relaxed) {
         pace.tick().await;
@@ -130,8 +130,8 @@ async fn read(api: Api, session: bool, mut choice: fastrand::Rng, load: Arc<Load
     found
 }
 
-async fn write(api: Api, load: Arc<Load>) -> Found {
-    let mut found = Found::none();
+async fn write(api: Api, load: Arc<Load>) -> Stats {
+    let mut found = Stats::none();
     let mut pace = tokio::time::interval(READ_EVERY);
     while !load.stop.load(Ordering::Relaxed) {
         pace.tick().await;
@@ -204,7 +204,7 @@ async fn file_goes_in_and_dump_comes_out_while_readers_read_and_a_writer_writes(
     let export_took = began.elapsed();
     load.is_at_work().await;
     load.stop.store(true, Ordering::Relaxed);
-    let mut reads = Found::none();
+    let mut reads = Stats::none();
     while let Some(found) = readers.join_next().await {
         let found = found.expect("a reader does not panic");
         reads.failures.extend(found.failures);
@@ -216,8 +216,8 @@ async fn file_goes_in_and_dump_comes_out_while_readers_read_and_a_writer_writes(
         import_took.as_secs_f64(),
         dump.len() / 1_000_000,
         export_took.as_secs_f64(),
-        reads.told(),
-        writes.told(),
+        reads.summary(),
+        writes.summary(),
     );
     assert_eq!(reads.failures, Vec::<String>::new());
     assert_eq!(writes.failures, Vec::<String>::new());

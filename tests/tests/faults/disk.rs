@@ -122,7 +122,7 @@ async fn a_voter_whose_quota_is_used_up_waits_until_it_is_raised() {
     let waits = async || voter.log().contains("until there is room").then_some(());
     wait::until("the voter waits", PATIENCE, waits).await;
     work.progress(100, PATIENCE).await;
-    faults.mend(voter, Call::Pwrite);
+    faults.heal(voter, Call::Pwrite);
     work.check(&cell, PATIENCE).await;
     assert_eq!(cell.voters[at].ended(), None);
     cell.stop().await;

@@ -82,7 +82,7 @@ async fn requests_at_other_nodes_wait_for_the_successor_and_replicas_follow_it()
 
 /// The fault that is applied to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Fate {
+enum Fault {
     Killed,
     Hangs,
     /// A graceful restart, by SIGTERM.
@@ -104,19 +104,19 @@ async fn far_apart() -> Cell {
 
 /// Applies a fault to the leader while clients write at the replica and a follower, then ends the fault. Returns the follower's index
 /// and the requests' outcomes.
-async fn befalls(fate: Fate, cell: &mut Cell, round: usize) -> (usize, Vec<Attempt>) {
+async fn under_fault(fate: Fault, cell: &mut Cell, round: usize) -> (usize, Vec<Attempt>) {
     let leader = cell.leader().await;
     let follower = (leader + 1) % cell.voters.len();
     let asked = [&cell.replicas[0], &cell.voters[follower]];
     let clients = PlainClients::at(asked, CLIENTS, round as u64 * ROUND);
     clients.progress(PROGRESS, PATIENCE).await;
     match fate {
-        Fate::Killed => cell.voters[leader].kill(),
-        Fate::Hangs => cell.voters[leader].freeze(),
-        Fate::Restarted => cell.voters[leader].stop().await,
+        Fault::Killed => cell.voters[leader].kill(),
+        Fault::Hangs => cell.voters[leader].freeze(),
+        Fault::Restarted => cell.voters[leader].stop().await,
     }
     clients.progress(PROGRESS, PATIENCE).await;
-    if fate == Fate::Hangs {
+    if fate == Fault::Hangs {
         cell.voters[leader].thaw();
     } else {
         cell.voters[leader].start();
@@ -134,7 +134,7 @@ async fn befalls(fate: Fate, cell: &mut Cell, round: usize) -> (usize, Vec<Attem
 async fn restart_of_the_leader_fails_no_request_at_other_nodes() {
     let mut cell = far_apart().await;
     for round in 1..=rounds(4) {
-        let (_, attempts) = befalls(Fate::Restarted, &mut cell, round).await;
+        let (_, attempts) = under_fault(Fault::Restarted, &mut cell, round).await;
         let failed: Vec<_> = attempts
             .iter()
             .filter(|one| one.failure.is_some())
@@ -152,10 +152,10 @@ async fn restart_of_the_leader_fails_no_request_at_other_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_of_other_nodes_write_again_whatever_becomes_of_the_leader() {
     let mut cell = far_apart().await;
-    let fates = [Fate::Killed, Fate::Hangs, Fate::Restarted];
+    let fates = [Fault::Killed, Fault::Hangs, Fault::Restarted];
     let mut silences = BTreeMap::<_, Vec<_>>::new();
     for (round, fate) in (1..=rounds(3)).zip(fates.into_iter().cycle()) {
-        let (follower, attempts) = befalls(fate, &mut cell, round).await;
+        let (follower, attempts) = under_fault(fate, &mut cell, round).await;
         let nodes = [
             ("replica", &cell.replicas[0]),
             ("follower", &cell.voters[follower]),

@@ -158,7 +158,7 @@ impl Chain {
                 .await
             {
                 Ok(_) => return chain.bookmark().expect("an answer carries a bookmark"),
-                Err(error) => self.forgive(started, &error),
+                Err(error) => self.assert_retryable(started, &error),
             }
         }
     }
@@ -180,7 +180,7 @@ impl Chain {
                         chain.bookmark().expect("an answer carries a bookmark"),
                     );
                 }
-                Err(error) => self.forgive(started, &error),
+                Err(error) => self.assert_retryable(started, &error),
             }
         }
     }
@@ -196,7 +196,7 @@ impl Chain {
     }
 
     /// Panics unless the error is retryable and the retry timeout has not passed.
-    fn forgive(&self, started: Instant, error: &Error) {
+    fn assert_retryable(&self, started: Instant, error: &Error) {
         let tried = started.elapsed();
         let retryable = error.kind().is_some_and(|kind| kind.retryable());
         assert!(

@@ -20,14 +20,14 @@ fn counting(last: Option<u64>) -> String {
 }
 
 /// A route for a read: the node that receives it, and its session.
-struct Way {
+struct Route {
     name: &'static str,
     asked: Api,
     /// The value of the bookmark header, if any.
     session: Option<&'static str>,
 }
 
-impl Way {
+impl Route {
     fn read(&self, sql: &str, deadline: &str) -> Query {
         let query = self.asked.query("shared", sql);
         let query = query.header("tidemark-deadline", deadline);
@@ -54,7 +54,7 @@ async fn endless_reads_leave_room_for_short_ones_and_end_with_their_clients() {
     let read = replica.query("shared", "SELECT a FROM t");
     read.bookmark(&bookmark).ok().await;
 
-    let way = |name, asked: &Api, session| Way {
+    let way = |name, asked: &Api, session| Route {
         name,
         asked: asked.clone(),
         session,

@@ -23,14 +23,14 @@ const AT_ONCE: usize = 12;
 const DEADLINE: &str = "120s";
 
 /// A node that has a database `app` with a table `t`.
-struct Small {
+struct SmallNode {
     cell: Cell,
     // Dropped after the cell, whose processes run in this cgroup.
     _confined: Confined,
     _long: LongTimeouts,
 }
 
-impl Small {
+impl SmallNode {
     /// Starts the node. Reports a skip and returns `None` if the kernel cannot limit its memory.
     async fn start() -> Option<Self> {
         let long = LongTimeouts::of_live_queries(node_program(), 30);
@@ -73,7 +73,7 @@ impl Small {
     }
 
     /// Sends `body` many times concurrently. Each request must succeed or get one of `refusals`. Returns the number of successes.
-    async fn crowd(&self, body: Value, refusals: &[u16]) -> usize {
+    async fn burst(&self, body: Value, refusals: &[u16]) -> usize {
         let mut asked = JoinSet::new();
         for _ in 0..AT_ONCE {
             let query = self.api().query_body("app", body.clone());
@@ -102,12 +102,12 @@ impl Small {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_of_the_greatest_length_at_once() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     let text = "x".repeat(BODY_BYTES);
     let body = json!({ "sql": "INSERT INTO t VALUES (?)", "params": [text] });
-    let served = small.crowd(body, &[429]).await;
+    let served = small.burst(body, &[429]).await;
     assert!(served > 0, "nobody was served");
     assert_eq!(small.count().await, served);
     small.lives().await;
@@ -115,7 +115,7 @@ async fn bodies_of_the_greatest_length_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_changes_as_much_as_one_may() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     let rows = |count: u32| {
@@ -134,7 +134,7 @@ async fn a_request_that_changes_as_much_as_one_may() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_of_sql_that_changes_more_than_a_request_may() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     let row = format!("INSERT INTO t VALUES('{}');\n", "x; y''--z ".repeat(2000));
@@ -147,20 +147,20 @@ async fn a_file_of_sql_that_changes_more_than_a_request_may() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_of_the_greatest_length() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     let sql = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 60)
                SELECT hex(zeroblob(500000)) AS a FROM n";
     assert_eq!(small.query(sql).await.rows().len(), 60);
-    let served = small.crowd(json!({ "sql": sql }), &[429]).await;
+    let served = small.burst(json!({ "sql": sql }), &[429]).await;
     assert!(served > 0, "nobody was served");
     small.lives().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_of_the_greatest_length_as_many_as_a_statement_can_name() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     small
@@ -182,14 +182,14 @@ async fn values_of_the_greatest_length_as_many_as_a_statement_can_name() {
     }
     let body =
         json!({ "sql": "SELECT length(max(randomblob(60000000), randomblob(60000000))) AS n" });
-    assert!(small.crowd(body, &[429]).await > 0, "nobody was served");
+    assert!(small.burst(body, &[429]).await > 0, "nobody was served");
     assert_eq!(small.count().await, 1);
     small.lives().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sort_of_more_than_statements_may_have() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     let sql = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 28000)
@@ -200,13 +200,13 @@ async fn a_sort_of_more_than_statements_may_have() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_of_small_parameters_at_once() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     let marks = vec!["?"; 20_000].join(",");
     let statement = json!({ "sql": format!("SELECT 0 IN ({marks})"), "params": vec![1; 20_000] });
     let served = small
-        .crowd(json!({ "batch": vec![statement; 100] }), &[429])
+        .burst(json!({ "batch": vec![statement; 100] }), &[429])
         .await;
     assert!(served > 0, "nobody was served");
     small.lives().await;
@@ -215,7 +215,7 @@ async fn batches_of_small_parameters_at_once() {
 /// The sockets stay open, so that the buffers that they retain also add up.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_messages_of_many_web_sockets() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     let request = |id: u32, request: Value| {
@@ -261,7 +261,7 @@ async fn large_messages_of_many_web_sockets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_texts_of_one_database_leave_room_for_those_of_another() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     small.api().create("quiet").await;
@@ -299,7 +299,7 @@ async fn stored_texts_of_one_database_leave_room_for_those_of_another() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn live_queries_of_one_database_leave_room_for_those_of_another() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     small.api().create("quiet").await;
@@ -343,7 +343,7 @@ async fn live_queries_of_one_database_leave_room_for_those_of_another() {
 /// The databases all fit within the file handle limit, and are opened faster than they become idle.
 #[tokio::test(flavor = "multi_thread")]
 async fn more_databases_than_the_memory_has_connections_for() {
-    let Some(small) = Small::start().await else {
+    let Some(small) = SmallNode::start().await else {
         return;
     };
     let api = small.api();

@@ -73,7 +73,7 @@ async fn check(sample: &str, base: &str, prepare: fn(&str, &Path, u16) -> Comman
     };
     let base = base.replace("PORT", &port.to_string());
     // A cache adds headers of its own.
-    let api = Api::believing(&base, &roots).undescribed();
+    let api = Api::with_roots(&base, &roots).undescribed();
     wait::soon("the cache answers", async || {
         assert_eq!(proxy.ended(), None, "{command:?}");
         api.get("/health").await.ok()

@@ -64,7 +64,7 @@ async fn node_works_behind_caddy() {
 
 /// Checks the answers of a proxy whose node is down.
 async fn check_outage(base: &str, roots: &Path) {
-    let api = Api::believing(base, roots).undescribed();
+    let api = Api::with_roots(base, roots).undescribed();
     for route in ["changes", "live?sql=SELECT+1"] {
         let path = format!("/tidemark/v1/databases/shop/{route}");
         let ask = async |accept| {
@@ -101,7 +101,7 @@ async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
             Err(error) => return skipped(&format!("{command:?}: {error}")),
         };
         let base = format!("https://localhost:{port}{prefix}");
-        let api = Api::believing(&base, &roots);
+        let api = Api::with_roots(&base, &roots);
         wait::soon("the proxy answers", async || {
             assert_eq!(proxy.ended(), None, "{command:?}");
             api.get("/health").await.ok()
@@ -125,7 +125,7 @@ async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
 }
 
 async fn check_transfers(base: &str, roots: &Path, database: &str) {
-    let tool = TransferTool::through(Api::believing(base, roots), base.to_owned());
+    let tool = TransferTool::through(Api::with_roots(base, roots), base.to_owned());
     // The file is larger than nginx allows by default.
     let text = "tide".repeat(100_000);
     let rows = format!("INSERT INTO t VALUES ('{text}');\n").repeat(3);
@@ -152,7 +152,7 @@ async fn check_hrana(base: &str, roots: &Path, database: &str) {
     };
     let body = json!({ "requests": [{ "type": "execute", "stmt": stmt }] }).to_string();
     let (api, path) = (
-        Api::believing(base, roots),
+        Api::with_roots(base, roots),
         format!("/db/{database}/v3/pipeline"),
     );
     let reply = api
@@ -231,7 +231,7 @@ pub(crate) async fn check_streams(base: &str, roots: &Path, database: &str, toke
         .expect("its first message")
         .expect("a frame");
 
-    let write = Api::believing(base, roots)
+    let write = Api::with_roots(base, roots)
         .undescribed()
         .query(database, "CREATE TABLE streamed (v)");
     write

@@ -18,19 +18,19 @@ use tidemark_protocol::changes::Tables;
 const BYTES_MAX: u64 = 4096;
 
 /// A cursor, and the end of the net change that it is in.
-type Saved = (Cursor, Option<Bookmark>);
+type SavedCursor = (Cursor, Option<Bookmark>);
 
 #[derive(Debug)]
-struct Expected(Option<Tables>);
+struct PendingTables(Option<Tables>);
 
 #[derive(Debug)]
 pub(super) struct CursorFile {
     path: PathBuf,
-    saved: Option<Saved>,
+    saved: Option<SavedCursor>,
     /// The tables that the cursor has followed. `None` means all.
     tables: Option<Tables>,
     /// The value that `tables` gets once the snapshot of the added tables is complete.
-    expected: Option<Expected>,
+    expected: Option<PendingTables>,
     post_size: Option<u64>,
     /// The lock is on `<name>.lock`, because each save replaces the file itself.
     _lock: File,
@@ -100,7 +100,7 @@ impl CursorFile {
 
     /// Saves these tables after the next cursor that is not inside a snapshot.
     pub(super) fn expect_tables(&mut self, tables: Option<Tables>) {
-        self.expected = Some(Expected(tables));
+        self.expected = Some(PendingTables(tables));
     }
 
     pub(super) fn save_tables(&mut self, tables: Option<Tables>) -> anyhow::Result<()> {
@@ -127,7 +127,7 @@ impl CursorFile {
             .with_context(|| format!("save the cursor {cursor} in '{}'", self.path.display()))?;
         self.saved = Some((cursor, net_end));
         match self.expected.take_if(|_| cursor.inside.is_none()) {
-            Some(Expected(tables)) => self.save_tables(tables),
+            Some(PendingTables(tables)) => self.save_tables(tables),
             None => Ok(()),
         }
     }
@@ -138,7 +138,7 @@ fn size_path(cursor_path: &Path) -> PathBuf {
 }
 
 fn read_size(path: &Path) -> anyhow::Result<Option<u64>> {
-    read_beside(path).with_context(|| {
+    read_sidecar(path).with_context(|| {
         let path = path.display();
         format!("'{path}' must have the size of the last post in bytes: correct or delete it")
     })
@@ -149,7 +149,7 @@ fn tables_path(cursor_path: &Path) -> PathBuf {
 }
 
 /// Parses the `.size` or `.tables` file of a cursor file, if it exists.
-fn read_beside<T: FromStr<Err: Into<anyhow::Error>>>(path: &Path) -> anyhow::Result<Option<T>> {
+fn read_sidecar<T: FromStr<Err: Into<anyhow::Error>>>(path: &Path) -> anyhow::Result<Option<T>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         bytes => bytes?,
@@ -159,14 +159,14 @@ fn read_beside<T: FromStr<Err: Into<anyhow::Error>>>(path: &Path) -> anyhow::Res
 }
 
 fn read_tables(path: &Path) -> anyhow::Result<Option<Tables>> {
-    read_beside(path).with_context(|| {
+    read_sidecar(path).with_context(|| {
         let path = path.display();
         format!("'{path}' must name the tables that the cursor has followed")
     })
 }
 
 /// Reads a cursor file. Accepts what editors, PowerShell and `jq` add: a byte order mark, UTF-16, white space and quotes.
-fn read(path: &Path) -> anyhow::Result<Option<Saved>> {
+fn read(path: &Path) -> anyhow::Result<Option<SavedCursor>> {
     const NO_CURSOR: &str =
         "it holds something other than one cursor: correct it, or name another file";
     let metadata = match fs::metadata(path) {
@@ -184,7 +184,7 @@ fn read(path: &Path) -> anyhow::Result<Option<Saved>> {
     }
 }
 
-fn parse(text: &str) -> Option<Saved> {
+fn parse(text: &str) -> Option<SavedCursor> {
     Some(match text.split_once(" until ") {
         Some((cursor, end)) => (cursor.parse().ok()?, Some(end.parse().ok()?)),
         None => (text.parse().ok()?, None),

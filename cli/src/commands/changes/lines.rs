@@ -25,7 +25,7 @@ pub(super) fn print(values: &[impl Serialize]) -> anyhow::Result<()> {
 }
 
 /// Adds a newline if a crash left a partial last line in the output file, so that the next message starts its own line.
-pub(super) fn end_cut_line() -> io::Result<()> {
+pub(super) fn end_partial_line() -> io::Result<()> {
     let mut out = standard_output()?;
     let metadata = out.metadata()?;
     if metadata.is_file() && metadata.len() > 0 {

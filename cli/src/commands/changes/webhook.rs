@@ -36,7 +36,7 @@ pub(super) struct Webhook {
 
 /// The receiver's final response to a post, after any retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Posted {
+pub(super) enum PostOutcome {
     Accepted,
     TooLarge,
 }
@@ -70,17 +70,17 @@ impl Webhook {
     }
 
     /// Posts until the receiver answers 2xx or 413. Fails if it answers 410, which asks the sender to stop.
-    pub(super) async fn post(&self, id: &str, body: Bytes) -> anyhow::Result<Posted> {
+    pub(super) async fn post(&self, id: &str, body: Bytes) -> anyhow::Result<PostOutcome> {
         let mut pauses = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let (reason, asked) = match self.send(id, body.clone()).await {
                 Ok(mut answer) if answer.status().is_success() => {
                     // Drain the body, so that the connection can be reused.
                     while let Ok(Some(_)) = answer.chunk().await {}
-                    return Ok(Posted::Accepted);
+                    return Ok(PostOutcome::Accepted);
                 }
                 Ok(answer) if answer.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-                    return Ok(Posted::TooLarge);
+                    return Ok(PostOutcome::TooLarge);
                 }
                 Ok(answer) if answer.status() == StatusCode::GONE => {
                     bail!("the webhook answered 410 Gone, so {id} was not delivered")

@@ -14,7 +14,7 @@ use tidemark_protocol::env::Clock as _;
 /// How long the authority is valid. It is harder to replace than the certificates that it signs.
 pub(super) const VALID_MAX: Duration = Duration::from_secs(20 * 365 * 86_400);
 /// Certificates are valid from this long before their creation, because clocks differ.
-const EARLY: Duration = Duration::from_secs(86_400);
+const BACKDATE: Duration = Duration::from_secs(86_400);
 /// How many bytes of the key's digest go into the authority's name.
 const NAME_BYTES: usize = 4;
 
@@ -84,7 +84,7 @@ fn params(key: &KeyPair) -> CertificateParams {
 /// Makes a certificate valid from now on, for this long.
 fn valid_for(mut params: CertificateParams, valid: Duration) -> CertificateParams {
     let now = date_time_ymd(1970, 1, 1) + Duration::from_millis(SystemClock.unix_ms());
-    params.not_before = now - EARLY;
+    params.not_before = now - BACKDATE;
     params.not_after = now + valid;
     params
 }

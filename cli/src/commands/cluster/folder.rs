@@ -148,7 +148,7 @@ impl Folder {
             names: Vec::new(),
             backup: backup.map(str::to_owned),
         };
-        folder.fill()?;
+        folder.write_shared_files()?;
         if encrypts {
             let text = "While this file is here, each new node gets a data key.\n";
             private_file::create(&folder.path.join(ENCRYPT), text)?;
@@ -159,7 +159,7 @@ impl Folder {
             folder.add(site, node, valid)?;
         }
         folder.write_monitoring()?;
-        put(staging, path)
+        rename_into_place(staging, path)
     }
 
     /// Opens an existing folder.
@@ -193,7 +193,7 @@ impl Folder {
     }
 
     /// Writes the files that belong to the whole cluster.
-    fn fill(&self) -> anyhow::Result<()> {
+    fn write_shared_files(&self) -> anyhow::Result<()> {
         let tokens = SigningKey::generate();
         let everything = vec!["*".to_owned()];
         let rights = [Right::Schema, Right::Administer].map(|right| (right, everything.clone()));
@@ -259,7 +259,7 @@ impl Folder {
             configuration += &toml::to_string(&BTreeMap::from([("backup", url)]))?;
         }
         private_file::create(&staging.path().join(CONFIGURATION), &configuration)?;
-        put(staging, &nodes.join(site.name()))
+        rename_into_place(staging, &nodes.join(site.name()))
     }
 
     /// Brings Prometheus's files up to date with the nodes that have a folder.
@@ -351,7 +351,7 @@ fn replace(path: &Path, content: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates a temporary folder, which [`put`] renames once it is complete.
+/// Creates a temporary folder, which [`rename_into_place`] renames once it is complete.
 fn staging(parent: &Path) -> anyhow::Result<TempDir> {
     let folder = tempfile::Builder::new()
         .prefix(".tidemark-")
@@ -359,7 +359,7 @@ fn staging(parent: &Path) -> anyhow::Result<TempDir> {
     folder.with_context(|| format!("make a folder in '{}'", parent.display()))
 }
 
-fn put(folder: TempDir, path: &Path) -> anyhow::Result<()> {
+fn rename_into_place(folder: TempDir, path: &Path) -> anyhow::Result<()> {
     // Fails if anything is there but an empty folder.
     std::fs::rename(folder.path(), path).with_context(|| format!("create '{}'", path.display()))?;
     // The temporary name no longer exists, so there is nothing to remove.

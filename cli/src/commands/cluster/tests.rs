@@ -52,8 +52,8 @@ fn config(dir: &Path, node: &str, role: Role) -> Config {
     let config = Config::load(Some(&file), Settings::default(), role).unwrap();
     let (certificate, key) = (config.tls_cert.clone(), config.tls_key.clone());
     let certificate = Certificate::open(certificate.unwrap(), key.unwrap()).unwrap();
-    assert_eq!(certificate.refused_as(node), None);
-    assert!(certificate.refused_as("elsewhere.example").is_some());
+    assert_eq!(certificate.name_mismatch(node), None);
+    assert!(certificate.name_mismatch("elsewhere.example").is_some());
     Trust::file(config.tls_ca.clone().unwrap()).unwrap();
     Secrets::open(&config).unwrap();
     config
@@ -88,8 +88,8 @@ fn each_node_gets_what_it_needs_and_no_more() {
     let voters = b.voters.iter().map(|voter| voter.url.clone());
     assert_eq!(d.upstreams, voters.collect::<Vec<_>>());
     let [voter, replica] = [&b, &d].map(|config| Secrets::open(config).unwrap().cluster);
-    assert!(voter.admit_replica(&replica.shown()).is_some());
-    assert!(voter.admit(&replica.shown()).is_none());
+    assert!(voter.admit_replica(&replica.auth_header()).is_some());
+    assert!(voter.admit(&replica.auth_header()).is_none());
     assert!(!dir.join("nodes/d.example/cluster-secret").exists());
 
     let all = files(&dir);
@@ -184,15 +184,15 @@ fn replica_gets_the_cluster_secret_where_the_voters_know_no_other() {
         std::fs::remove_file(dir.join(file)).unwrap();
     }
     output(&dir, &["add", "--replica", "WEUR=b.example"]).unwrap();
-    let shown = |node, role| {
+    let auth_header = |node, role| {
         Secrets::open(&config(&dir, node, role))
             .unwrap()
             .cluster
-            .shown()
+            .auth_header()
     };
     assert_eq!(
-        shown("b.example", Role::Replica),
-        shown("a.example", Role::Primary)
+        auth_header("b.example", Role::Replica),
+        auth_header("a.example", Role::Primary)
     );
 }
 
@@ -268,7 +268,7 @@ fn certificates_are_also_for_the_names_that_all_nodes_share() {
     let refused = |node: &str, name: &str| {
         let file = dir.join("nodes").join(node).join("certificate.pem");
         let certificate = Certificate::open(file.clone(), file).unwrap();
-        certificate.refused_as(name).is_some()
+        certificate.name_mismatch(name).is_some()
     };
     output(&dir, &["add", "--replica", "WEUR=b.example"]).unwrap();
     for node in ["a.example", "b.example"] {

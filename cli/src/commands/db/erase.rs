@@ -71,7 +71,7 @@ impl Databases {
             .unwrap_or(Duration::from_secs(if args.status { 0 } else { 120 }));
         let (asked, left) = during(
             "waiting for nodes and backups",
-            self.remains(&erasure, all.nodes(), wait),
+            self.poll_until_erased(&erasure, all.nodes(), wait),
         )
         .await?;
 
@@ -143,7 +143,7 @@ impl Databases {
 
     /// Polls all nodes until none has data of the erased database, or `wait` is over. Returns the node count and what is left. A node
     /// in `known`, or seen in any round, is polled until it reports that nothing is left.
-    async fn remains(
+    async fn poll_until_erased(
         &self,
         erasure: &Erasure,
         known: Vec<Node>,
@@ -154,8 +154,8 @@ impl Databases {
         let mut asked = BTreeSet::new();
         loop {
             let all = EveryNode::find(&self.nodes).await?;
-            let (absent, doubts) = all.absent(true).await;
-            let unasked = |node: &Node, mut text: String| {
+            let (absent, caveats) = all.absent(true).await;
+            let no_response = |node: &Node, mut text: String| {
                 if absent.iter().any(|it| it.id == node.id) {
                     let id = &node.id;
                     text +=
@@ -164,17 +164,19 @@ impl Databases {
                 vec![text]
             };
             let ask = async |node: &Node| {
-                let question = async |client: &NodeClient| client.remove_remains(erasure).await;
-                let places = match timeout(
-                    ANSWER_WAIT,
-                    all.ask(node, question, |it: &Remains| &it.node),
-                )
-                .await
-                {
-                    Ok(Ok(remains)) => remains.places,
-                    Ok(Err(error)) => unasked(node, format!("It could not be asked: {error:#}")),
-                    Err(_) => unasked(node, format!("It did not answer within {ANSWER_WAIT:?}")),
-                };
+                let request = async |client: &NodeClient| client.remove_remains(erasure).await;
+                let places =
+                    match timeout(ANSWER_WAIT, all.ask(node, request, |it: &Remains| &it.node))
+                        .await
+                    {
+                        Ok(Ok(remains)) => remains.places,
+                        Ok(Err(error)) => {
+                            no_response(node, format!("It could not be asked: {error:#}"))
+                        }
+                        Err(_) => {
+                            no_response(node, format!("It did not answer within {ANSWER_WAIT:?}"))
+                        }
+                    };
                 Vec::from_iter(places.iter().map(|place| format!("{node}: {place}")))
             };
             let mut nodes = [all.nodes(), absent.clone()].concat();
@@ -185,7 +187,7 @@ impl Databases {
             let answers = nodes.iter().zip(&places);
             open.extend(answers.filter(|it| !it.1.is_empty()).map(|it| it.0.clone()));
             let mut left = places.concat();
-            left.extend(doubts);
+            left.extend(caveats);
             if left.is_empty() || began.elapsed() >= wait {
                 return Ok((asked.len(), left));
             }

@@ -29,7 +29,7 @@ const PAUSE_AFTER_MOVE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Finds the region that has sent most writes on three days in a row. A day counts once every node's usage was collected after its
 /// end. Beside `max`, SQLite takes a bare column from the row that has the maximum.
-const LEADING_REGIONS: &str = "\
+const TOP_REGIONS: &str = "\
 WITH by_region AS (
   SELECT uuid, day, region, sum(writes) AS writes FROM usage
   WHERE day >= date('now', '-35 days') AND day < (SELECT date(min(collected_at)) FROM nodes) AND writes > 0
@@ -57,9 +57,9 @@ pub(super) struct Args {
     dry_run: bool,
 }
 
-/// A row of [`LEADING_REGIONS`].
+/// A row of [`TOP_REGIONS`].
 #[derive(Deserialize)]
-struct Leading {
+struct TopRegion {
     uuid: DatabaseId,
     region: String,
     /// The oldest of the three days.
@@ -85,19 +85,19 @@ impl Databases {
         let query = self
             .client
             .database(&args.usage)
-            .prepare(LEADING_REGIONS)
-            .all::<Leading>();
+            .prepare(TOP_REGIONS)
+            .all::<TopRegion>();
         let unread = || {
             format!(
                 "read the database {}, which `tidemark usage collect` fills",
                 args.usage
             )
         };
-        let leading = during("reading the usage", query)
+        let top = during("reading the usage", query)
             .await
             .with_context(unread)?
             .rows;
-        let leading = HashMap::<_, _>::from_iter(leading.iter().map(|it| (it.uuid, it)));
+        let top = HashMap::<_, _>::from_iter(top.iter().map(|it| (it.uuid, it)));
         let map = during("listing the cells", EveryNode::find(&self.nodes))
             .await?
             .map;
@@ -106,12 +106,12 @@ impl Databases {
         for database in &databases {
             let here = map.cells.iter().find(|it| it.id == database.cell);
             let is_elsewhere =
-                |it: &&&Leading| here.is_some_and(|here| here.region.as_str() != it.region);
-            let Some(leading) = leading.get(&database.uuid).filter(is_elsewhere) else {
+                |it: &&&TopRegion| here.is_some_and(|here| here.region.as_str() != it.region);
+            let Some(top) = top.get(&database.uuid).filter(is_elsewhere) else {
                 continue;
             };
             let (outcome, reason) = match self
-                .follow_one(database, leading, &map, begun >= args.limit, args.dry_run)
+                .follow_one(database, top, &map, begun >= args.limit, args.dry_run)
                 .await
             {
                 Ok(None) if args.dry_run => ("would move", None),
@@ -123,7 +123,7 @@ impl Databases {
             decisions.push(Decision {
                 name: &database.name,
                 uuid: database.uuid,
-                to: &leading.region,
+                to: &top.region,
                 outcome,
                 reason,
             });
@@ -154,23 +154,21 @@ impl Databases {
     async fn follow_one(
         &self,
         database: &MatchedDatabase,
-        leading: &Leading,
+        top: &TopRegion,
         map: &ClusterMap,
         is_at_limit: bool,
         is_dry_run: bool,
     ) -> Result<Option<String>, tidemark_client::Error> {
         let uuid = database.uuid.to_string();
         let mut open = map.cells.iter().filter(|it| it.state == CellState::Open);
-        if !open.any(|it| it.region.as_str() == leading.region) {
+        if !open.any(|it| it.region.as_str() == top.region) {
             return Ok(Some("no cell takes databases there".to_owned()));
         }
         let now = Timestamp::from_millisecond(SystemClock.unix_ms().cast_signed())
             .unwrap_or(Timestamp::MAX);
-        if let Some(reason) = reason_to_wait(
-            &self.client.last_move(&uuid).await?,
-            &leading.first_day,
-            now,
-        ) {
+        if let Some(reason) =
+            reason_to_wait(&self.client.last_move(&uuid).await?, &top.first_day, now)
+        {
             return Ok(Some(reason.to_owned()));
         }
         if is_at_limit {
@@ -179,7 +177,7 @@ impl Databases {
         if is_dry_run {
             return Ok(None);
         }
-        match self.client.move_database(&uuid, &*leading.region).await {
+        match self.client.move_database(&uuid, &*top.region).await {
             Ok(status) if status.state == MoveState::Refused => {
                 Ok(Some(status.reason.unwrap_or_default()))
             }

@@ -29,7 +29,7 @@ pub(super) async fn connect(
 ) -> anyhow::Result<()> {
     config.node_id = Some(node_id(site));
     for other in sites.iter().filter(|other| other.region != site.region) {
-        let (node, url) = (node_id(other), site.way_to(other, relays).await?);
+        let (node, url) = (node_id(other), site.relay_to(other, relays).await?);
         if other.region == sites[0].region {
             config.home = Some(url.clone());
         }

@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::json;
 use tidemark_migrations::file_name::{FileName, Kind};
-use tidemark_migrations::layout::{CHECKSUM_SIGN, Member};
+use tidemark_migrations::layout::{CHECKSUM_SIGN, MigrationFile};
 use tidemark_migrations::{script, sections};
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Right, failure_texts};
@@ -168,7 +168,7 @@ pub(super) async fn pending(
     let create = plan.entries.is_none().then(|| ledger.create_statement());
     let create = create.unwrap_or_default();
     let mut has_checks = false;
-    let mut prepare = |migration: &Member, kept: &BTreeSet<&str>| {
+    let mut prepare = |migration: &MigrationFile, kept: &BTreeSet<&str>| {
         if let Some(objection) = &migration.objection {
             bail!("{objection}");
         }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
-use tidemark_migrations::layout::Member;
+use tidemark_migrations::layout::MigrationFile;
 
 use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
 use super::other_tools::State;
@@ -14,7 +14,7 @@ use crate::terminal::note;
 use crate::{progress, terminal};
 
 #[derive(clap::Args, Debug)]
-pub(super) struct Choice {
+pub(super) struct BaselineArgs {
     /// The last migration to record. Give it once more for each earlier one that another tool's table does not show as applied
     #[arg(long, value_name = "MIGRATION", required = true)]
     to: Vec<String>,
@@ -25,7 +25,7 @@ pub(super) struct Choice {
 
 pub(super) async fn run(
     args: &DatabaseArgs,
-    choice: &Choice,
+    choice: &BaselineArgs,
     plan: &Plan,
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
@@ -54,7 +54,7 @@ pub(super) async fn run(
         }
     }
     if let Some(listed) = listed.filter(|_| !choice.run_doubtful) {
-        refuse_to_end_doubts(plan, &listed.states, &migrations)?;
+        check_doubtful_files(plan, &listed.states, &migrations)?;
     }
     for (path, old) in changed_files::find_renamed(plan)? {
         if migrations.iter().any(|it| it.file.path == path) {
@@ -104,15 +104,20 @@ pub(super) async fn run(
 
 /// Fails if recording `recorded` would let the next `apply` silently run a file that it now refuses as in doubt. That can happen
 /// because the migrations table does not show whether a file was run or only recorded.
-fn refuse_to_end_doubts(plan: &Plan, before: &[State], recorded: &[&Member]) -> anyhow::Result<()> {
+fn check_doubtful_files(
+    plan: &Plan,
+    before: &[State],
+    recorded: &[&MigrationFile],
+) -> anyhow::Result<()> {
     let after = plan.listed_by_others(recorded)?;
     let is_refused = |index: usize| {
         after
             .as_ref()
             .is_some_and(|it| it.states[index] != State::NotApplied)
     };
-    let stays =
-        |it: &Member| plan.is_pending(it) && recorded.iter().all(|other| other.name != it.name);
+    let stays = |it: &MigrationFile| {
+        plan.is_pending(it) && recorded.iter().all(|other| other.name != it.name)
+    };
     let all = plan.layout.migrations.iter().zip(before).enumerate();
     let ended = String::from_iter(all.filter_map(|(index, (it, state))| match state {
         State::InDoubt(why) if stays(it) && !is_refused(index) => {

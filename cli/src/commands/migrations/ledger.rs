@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use serde::Deserialize;
 use tidemark_client::{Client, Error, FailureKind, Past};
 use tidemark_migrations::file_name::Kind;
-use tidemark_migrations::layout::{CHECKSUM_SIGN, Member};
+use tidemark_migrations::layout::{CHECKSUM_SIGN, MigrationFile};
 use tidemark_protocol::dump::quoted;
 
 use crate::access::NodeArgs;
@@ -44,7 +44,7 @@ pub(super) struct Entry {
 
 impl Ledger {
     /// A SQL condition that is true if the row `t` of `sqlite_schema` describes a migrations table.
-    pub(super) const CONDITION: &str =
+    pub(super) const IS_LEDGER_SQL: &str =
         "t.sql LIKE '%name TEXT UNIQUE,%applied_at TIMESTAMP DEFAULT CURRENT_TIMESTAMP NOT NULL%'";
 
     /// Runs the SQL of the file `name` as one transaction, and returns the bookmark of the new state. The SQL must fail if it has
@@ -114,7 +114,7 @@ impl Ledger {
     pub(super) async fn is_the_only_one(&self) -> anyhow::Result<bool> {
         let sql = format!(
             "SELECT 1 FROM sqlite_schema t WHERE name <> ? COLLATE NOCASE AND {}",
-            Self::CONDITION
+            Self::IS_LEDGER_SQL
         );
         let other = self.client.database(&self.uuid).prepare(sql);
         let other = other.bind(self.table.as_str()).first::<i64>().await;
@@ -160,7 +160,7 @@ impl Ledger {
     }
 
     /// Returns the statements that record a migration, on one line. They fail if it is recorded already.
-    pub(super) fn record_statements(&self, migration: &Member) -> String {
+    pub(super) fn record_statements(&self, migration: &MigrationFile) -> String {
         // Qualify with `main`: the migration may have created a temporary table of the same name.
         let table = format!("main.{}", quoted(&self.table));
         let name = text(&migration.name);

@@ -52,7 +52,7 @@ impl ManyArgs {
 }
 
 /// The names in a table of migrations, and their checksums. It is `None` if there is no table.
-type Recorded = Option<(BTreeSet<String>, Checksums)>;
+type LedgerState = Option<(BTreeSet<String>, Checksums)>;
 /// The SQL of each table, index, view and trigger, by its type and name.
 type Schema = BTreeMap<String, String>;
 
@@ -66,16 +66,16 @@ pub(super) struct Many<'a> {
     /// The matching databases, plus the template.
     matching: Matching,
     template: Option<MatchedDatabase>,
-    plans: RefCell<HashMap<Recorded, Rc<Planned>>>,
+    plans: RefCell<HashMap<LedgerState, Rc<PreparedPlan>>>,
 }
 
-struct Planned {
+struct PreparedPlan {
     plan: Plan,
     migrations: Vec<Migration>,
 }
 
-impl Planned {
-    fn recorded(&self) -> Recorded {
+impl PreparedPlan {
+    fn recorded(&self) -> LedgerState {
         self.plan
             .entries
             .is_some()
@@ -84,9 +84,9 @@ impl Planned {
 }
 
 /// The migration plan, size and schema of one database.
-struct Seen {
+struct Inspection {
     ledger: Ledger,
-    planned: Rc<Planned>,
+    planned: Rc<PreparedPlan>,
     bytes: u64,
     /// Empty unless requested with `with_schema`.
     schema: Schema,
@@ -204,28 +204,32 @@ impl<'a> Many<'a> {
     }
 
     /// Reads a database's applied migrations and plans the pending ones, usually in one request.
-    async fn look_at(&self, database: &MatchedDatabase, with_schema: bool) -> anyhow::Result<Seen> {
+    async fn inspect(
+        &self,
+        database: &MatchedDatabase,
+        with_schema: bool,
+    ) -> anyhow::Result<Inspection> {
         for _ in 0..PLANS_MAX {
-            if let Some(seen) = self.look_once(database, with_schema).await? {
+            if let Some(seen) = self.try_inspect(database, with_schema).await? {
                 return Ok(seen);
             }
         }
         Err(keeps_changing(&self.table))
     }
 
-    /// One attempt of `look_at`. Returns `None` if the migrations table changed meanwhile, so the plan may not fit the schema.
-    async fn look_once(
+    /// One attempt of `inspect`. Returns `None` if the migrations table changed meanwhile, so the plan may not fit the schema.
+    async fn try_inspect(
         &self,
         database: &MatchedDatabase,
         with_schema: bool,
-    ) -> anyhow::Result<Option<Seen>> {
+    ) -> anyhow::Result<Option<Inspection>> {
         let connection = self.matching.client.database(database.uuid.to_string());
         let text = |sql: &str| connection.prepare(sql);
         let tables = format!(
             "SELECT total(t.name = ?1 COLLATE NOCASE) > 0, \
              total(t.name <> ?1 COLLATE NOCASE AND t.type = 'table' AND ({} OR {})) > 0 FROM sqlite_schema t",
             other_tools::condition(),
-            Ledger::CONDITION
+            Ledger::IS_LEDGER_SQL
         );
         // Omit the migrations and checksum tables: another tool may format the first differently, and omit the second.
         let schema = "SELECT type || ' ' || name, sql FROM sqlite_schema WHERE ?2 AND sql IS NOT NULL \
@@ -276,7 +280,7 @@ impl<'a> Many<'a> {
             false => self.shared_plan(&recorded, &ledger).await?,
         };
         let is_consistent = has_own == recorded.is_some() && planned.recorded() == recorded;
-        Ok(is_consistent.then(|| Seen {
+        Ok(is_consistent.then(|| Inspection {
             schema: Schema::from_iter(schema),
             ledger,
             planned,
@@ -286,9 +290,9 @@ impl<'a> Many<'a> {
 
     async fn shared_plan(
         &self,
-        recorded: &Recorded,
+        recorded: &LedgerState,
         ledger: &Ledger,
-    ) -> anyhow::Result<Rc<Planned>> {
+    ) -> anyhow::Result<Rc<PreparedPlan>> {
         let known = self.plans.borrow().get(recorded).cloned();
         if let Some(known) = known {
             return Ok(known);
@@ -301,13 +305,13 @@ impl<'a> Many<'a> {
         ))
     }
 
-    async fn plan(&self, ledger: &Ledger) -> anyhow::Result<Rc<Planned>> {
+    async fn plan(&self, ledger: &Ledger) -> anyhow::Result<Rc<PreparedPlan>> {
         let plan = Plan::read(self.folder.clone(), ledger).await?;
         let migrations = match self.checks {
             Some(checks) => pending(&plan, ledger, checks).await?,
             None => Vec::new(),
         };
-        Ok(Rc::new(Planned { plan, migrations }))
+        Ok(Rc::new(PreparedPlan { plan, migrations }))
     }
 }
 

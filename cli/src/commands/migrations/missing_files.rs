@@ -39,7 +39,7 @@ impl MissingFiles {
         for table in tables.iter().filter(|it| it.names_a_file || !is_known) {
             let mut missing = Vec::new();
             for script in table.scripts_to_find(&files) {
-                let is_it = |it: &&FileName| table.is_heeded && base_name(&it.path) == script;
+                let is_it = |it: &&FileName| table.is_relevant && base_name(&it.path) == script;
                 match files.iter().find(is_it) {
                     Some(file)
                         if file.kind == Kind::Flyway('R') || table.has_text_of(folder, file) =>
@@ -73,7 +73,7 @@ impl MissingFiles {
     }
 
     /// Whether the missing files still put pending ones in doubt, given these recorded migrations.
-    pub(super) fn count_with(&self, recorded: &[&str]) -> bool {
+    pub(super) fn still_matter(&self, recorded: &[&str]) -> bool {
         !has_taken_over(&self.listed, recorded)
     }
 }

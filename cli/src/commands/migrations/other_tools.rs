@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use tidemark_migrations::file_name::{FileName, Kind, base_name, split_version};
 use tidemark_migrations::folder::Folder;
-use tidemark_migrations::layout::{CHECKSUM_SIGN, Member};
+use tidemark_migrations::layout::{CHECKSUM_SIGN, MigrationFile};
 use tidemark_protocol::dump::quoted;
 
 use super::ledger::Ledger;
@@ -39,10 +39,10 @@ const TABLES: [(&str, &str, &str); 12] = [
 ];
 
 /// A table, a column that it may have, and SQL that needs that column.
-type ForColumn = (&'static str, &'static str, &'static str);
+type ColumnSql = (&'static str, &'static str, &'static str);
 
 /// Conditions that select the rows of migrations that failed or were undone.
-const NOT_APPLIED: [ForColumn; 8] = [
+const NOT_APPLIED: [ColumnSql; 8] = [
     (PRISMA, "finished_at", "finished_at IS NULL"),
     (PRISMA, "rolled_back_at", "rolled_back_at IS NOT NULL"),
     ("_sqlx_migrations", "success", "NOT success"),
@@ -54,7 +54,7 @@ const NOT_APPLIED: [ForColumn; 8] = [
     (GOLANG_MIGRATE, "dirty", "dirty"),
 ];
 /// Conditions that select the rows of failed migrations, which may have run in part.
-const FAILED: [ForColumn; 5] = [
+const FAILED: [ColumnSql; 5] = [
     (
         PRISMA,
         "rolled_back_at",
@@ -70,7 +70,7 @@ const FAILED: [ForColumn; 5] = [
     (GOLANG_MIGRATE, "dirty", "dirty"),
 ];
 /// Expressions that reconstruct a migration's file name from its row.
-const DESCRIPTIONS: [ForColumn; 4] = [
+const DESCRIPTIONS: [ColumnSql; 4] = [
     (
         "_sqlx_migrations",
         "description",
@@ -89,7 +89,7 @@ const DESCRIPTIONS: [ForColumn; 4] = [
     ),
 ];
 /// Conditions for rows that also cover all earlier versions: baselines, and the one row of golang-migrate.
-const COVERING: [ForColumn; 3] = [
+const COVERING: [ColumnSql; 3] = [
     (ATLAS, "type", "type & 1"),
     (FLYWAY, "type", "type LIKE '%BASELINE'"),
     (GOLANG_MIGRATE, "dirty", "1"),
@@ -124,7 +124,7 @@ pub(super) struct Table {
     /// checksum.
     pub(super) names_a_file: bool,
     /// Whether the table is assumed to belong to this folder. Another module of the user's app may have its own Flyway table.
-    pub(super) is_heeded: bool,
+    pub(super) is_relevant: bool,
 }
 
 /// The state of a file according to another tool's table.
@@ -148,7 +148,7 @@ impl State {
 }
 
 /// The states of a folder's migrations according to another tool's table.
-pub(super) struct Listed<'a> {
+pub(super) struct ToolStates<'a> {
     pub(super) table: &'a str,
     /// The state of each migration, in their order.
     pub(super) states: Vec<State>,
@@ -199,7 +199,7 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
             };
             tables.push(Table {
                 names_a_file: rows.iter().any(is_named),
-                is_heeded: !ledger.ignores_other_tools
+                is_relevant: !ledger.ignores_other_tools
                     && (name == usual_name || name == FLYWAY_BEFORE_5),
                 name,
                 usual_name,
@@ -210,7 +210,7 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
     let is_named_flyway = |it: &Table| it.usual_name == FLYWAY && it.names_a_file;
     if tables.iter().any(is_named_flyway) {
         for table in tables.iter_mut().filter(|it| it.usual_name == FLYWAY) {
-            table.is_heeded = table.names_a_file;
+            table.is_relevant = table.names_a_file;
         }
     }
     Ok(tables)
@@ -239,10 +239,10 @@ pub(super) fn applied_by_flyway(tables: &[Table]) -> Vec<FileName> {
 pub(super) fn listed<'a>(
     tables: &'a [Table],
     folder: &Folder,
-    migrations: &[Member],
+    migrations: &[MigrationFile],
     recorded: &[&str],
-) -> anyhow::Result<Option<Listed<'a>>> {
-    let is_pending = |it: &Member| !recorded.contains(&&*it.name);
+) -> anyhow::Result<Option<ToolStates<'a>>> {
+    let is_pending = |it: &MigrationFile| !recorded.contains(&&*it.name);
     let mut of_recorded = None;
     for table in tables {
         let listed = match table.usual_name {
@@ -273,15 +273,15 @@ impl Table {
     /// For a Flyway table, returns everything that Flyway has run, including repeatable files and Java classes. A baseline version is
     /// included, standing for unknown files, unless it is 0 or covers some of `files`.
     pub(super) fn scripts_to_find(&self, files: &[FileName]) -> impl Iterator<Item = &str> {
-        let is_known_beginning = move |row: &Row| {
+        let is_known_baseline = move |row: &Row| {
             let version = split_version(&row.key, false).0;
             let is_covered = |it: &FileName| !it.version.is_empty() && it.version <= version;
             row.is_covering != 0
                 && FileName::of(&row.script).is_none()
-                && (row.key == "0" || self.is_heeded && files.iter().any(is_covered))
+                && (row.key == "0" || self.is_relevant && files.iter().any(is_covered))
         };
         let rows = self.rows.iter().filter(move |row| {
-            self.usual_name == FLYWAY && row.is_not_applied == 0 && !is_known_beginning(row)
+            self.usual_name == FLYWAY && row.is_not_applied == 0 && !is_known_baseline(row)
         });
         rows.map(|row| base_name(&row.script))
     }
@@ -302,9 +302,9 @@ impl Table {
     fn by_name(
         &self,
         folder: &Folder,
-        migrations: &[Member],
+        migrations: &[MigrationFile],
         recorded: &[&str],
-    ) -> anyhow::Result<Listed<'_>> {
+    ) -> anyhow::Result<ToolStates<'_>> {
         // Count the files in our own table as known, even if they are gone: those are checked separately.
         let (rows, mut known) = (&self.rows, folder.files()?);
         known.extend(
@@ -326,12 +326,12 @@ impl Table {
                 .windows(2)
                 .find(|it| row.is_of(&it[0].file) && !recorded.contains(&&*it[0].name))
         });
-        let state = |Member {
+        let state = |MigrationFile {
                          file,
                          name,
                          earlier_runs,
                          ..
-                     }: &Member| {
+                     }: &MigrationFile| {
             // If we have run this repeatable migration, our table is newer than the other tool's.
             if !earlier_runs.is_empty() && !earlier_runs.contains(name) {
                 return State::NotApplied;
@@ -379,7 +379,7 @@ impl Table {
                 "{failed} has failed, and is none of the files that run here. This one may repeat a part of it, or lack the rest"
             ));
         }
-        Ok(Listed {
+        Ok(ToolStates {
             table: &self.name,
             states,
         })
@@ -456,7 +456,7 @@ fn checksum(folder: &Folder, file: &FileName) -> String {
 
 /// Returns the query for the rows of the table `name`, oldest first. `table` is what its tool usually calls it.
 fn select(name: &str, table: &str, key: &str, has: impl Fn(&str) -> bool) -> String {
-    let any = |conditions: &[ForColumn]| {
+    let any = |conditions: &[ColumnSql]| {
         let own = conditions
             .iter()
             .filter(|(of, column, _)| *of == table && has(column));
@@ -490,7 +490,7 @@ fn select(name: &str, table: &str, key: &str, has: impl Fn(&str) -> bool) -> Str
     )
 }
 
-fn by_hash(rows: &[Row], folder: &Folder, migrations: &[Member]) -> Listed<'static> {
+fn by_hash(rows: &[Row], folder: &Folder, migrations: &[MigrationFile]) -> ToolStates<'static> {
     let mut unmatched = Vec::from_iter(rows.iter().map(|row| &row.key));
     let hash = |text: &str| {
         let bytes = digest(&SHA256, text.as_bytes());
@@ -510,7 +510,7 @@ fn by_hash(rows: &[Row], folder: &Folder, migrations: &[Member]) -> Listed<'stat
             "the hash {key} matches no file, and may be of an earlier text of this one"
         ));
     }
-    Listed {
+    ToolStates {
         table: DRIZZLE,
         states,
     }

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use anyhow::{bail, ensure};
 use tidemark_migrations::file_name::{FileName, Kind};
 use tidemark_migrations::folder::Folder;
-use tidemark_migrations::layout::{CHECKSUM_SIGN, Layout, Member};
-use tidemark_migrations::second_folder::{self, Shared};
+use tidemark_migrations::layout::{CHECKSUM_SIGN, Layout, MigrationFile};
+use tidemark_migrations::second_folder::{self, SharedNames};
 
 use super::changed_files::{self, ChangedFile};
 use super::checksums::{self, Checksums};
 use super::ledger::{Entry, Ledger};
 use super::missing_files::MissingFiles;
-use super::other_tools::{self, Listed, State, Table};
+use super::other_tools::{self, State, Table, ToolStates};
 use crate::terminal::note;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Plan {
     /// The applied files that differ only in the line endings inside strings. They do not block `apply`.
     pub(super) other_line_ends: Vec<ChangedFile>,
     /// The recorded names that match files of another folder, which may use the same table.
-    shared: Shared,
+    shared: SharedNames,
     other_tools: Vec<Table>,
     missing_files: Option<MissingFiles>,
 }
@@ -38,7 +38,7 @@ impl Plan {
         let entries = ledger.read().await?;
         let mut shared = second_folder::records(&folder, &names(entries.as_deref()))?;
         if !shared.is_empty() && !ledger.is_the_only_one().await? {
-            shared = Shared::default();
+            shared = SharedNames::default();
         }
         let mut other_tools = other_tools::read(ledger, &folder).await?;
         let missing_files = match ledger.ignores_other_tools {
@@ -46,7 +46,7 @@ impl Plan {
             false => MissingFiles::find(&folder, &other_tools, &names(entries.as_deref()))?,
         };
         // Even if the other tools are ignored, a database in which Flyway has run these files is not new.
-        other_tools.retain(|it| it.is_heeded || it.names_a_file);
+        other_tools.retain(|it| it.is_relevant || it.names_a_file);
         let mut plan = Self::new(folder, entries, shared, other_tools)?;
         plan.other_tools.retain(|_| !ledger.ignores_other_tools);
         plan.missing_files = missing_files;
@@ -91,7 +91,7 @@ impl Plan {
                 None => note!("{name} is recorded as applied, but its file is missing"),
             }
         }
-        for Member { file, name, .. } in &plan.layout.migrations {
+        for MigrationFile { file, name, .. } in &plan.layout.migrations {
             if name.starts_with("post-apply") {
                 note!(
                     "warning: {name} runs only once, whereas yoyo runs it after all new migrations"
@@ -109,7 +109,7 @@ impl Plan {
     fn new(
         folder: Folder,
         entries: Option<Vec<Entry>>,
-        shared: Shared,
+        shared: SharedNames,
         other_tools: Vec<Table>,
     ) -> anyhow::Result<Self> {
         let mut recorded = names(entries.as_deref());
@@ -140,7 +140,7 @@ impl Plan {
         )
     }
 
-    pub(super) fn is_pending(&self, migration: &Member) -> bool {
+    pub(super) fn is_pending(&self, migration: &MigrationFile) -> bool {
         let mut entries = self.entries.iter().flatten();
         entries.all(|entry| entry.name != migration.name)
     }
@@ -155,7 +155,7 @@ impl Plan {
         applied.map(|it| &*it.name).collect()
     }
 
-    pub(super) fn pending(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn pending(&self) -> impl Iterator<Item = &MigrationFile> {
         self.layout
             .migrations
             .iter()
@@ -205,7 +205,7 @@ impl Plan {
 
     /// Finds a migration by its path, or by the name of its folder.
     pub(super) fn find(&self, name: &str) -> anyhow::Result<usize> {
-        let is_named = |it: &Member| {
+        let is_named = |it: &MigrationFile| {
             let rest = it.file.path.strip_prefix(name.trim_end_matches('/'));
             rest.is_some_and(|it| it.is_empty() || it == ".sql" || it.starts_with('/'))
         };
@@ -244,7 +244,9 @@ impl Plan {
         let (mut suspects, edited) = (Vec::new(), changed_files::find_renamed(self)?);
         // Skip baselines: they are identified by version, and may all have the same description.
         let pending = self.pending().enumerate();
-        for (index, Member { file, name, .. }) in pending.filter(|(_, it)| !it.is_out_of_reach) {
+        for (index, MigrationFile { file, name, .. }) in
+            pending.filter(|(_, it)| !it.is_out_of_reach)
+        {
             let Some(old) = missing.iter().find(|old| old.may_have_become(file)) else {
                 continue;
             };
@@ -272,19 +274,22 @@ impl Plan {
     }
 
     /// Returns the migrations' states according to another tool's table, as if those in `also` were recorded too.
-    pub(super) fn listed_by_others(&self, also: &[&Member]) -> anyhow::Result<Option<Listed<'_>>> {
+    pub(super) fn listed_by_others(
+        &self,
+        also: &[&MigrationFile],
+    ) -> anyhow::Result<Option<ToolStates<'_>>> {
         let mut recorded = names(self.entries.as_deref());
         recorded.extend(also.iter().map(|it| &*it.name));
         let migrations = &self.layout.migrations;
         let listed = other_tools::listed(&self.other_tools, &self.folder, migrations, &recorded)?;
         let missing = self.missing_files.as_ref();
         let Some(MissingFiles { table, reason, .. }) =
-            missing.filter(|it| it.count_with(&recorded))
+            missing.filter(|it| it.still_matter(&recorded))
         else {
             return Ok(listed);
         };
         let states = vec![State::NotApplied; migrations.len()];
-        let mut listed = listed.unwrap_or(Listed { table, states });
+        let mut listed = listed.unwrap_or(ToolStates { table, states });
         for (migration, state) in migrations.iter().zip(&mut listed.states) {
             let is_repeatable = migration.file.kind == Kind::Flyway('R');
             if *state == State::NotApplied && !migration.is_out_of_reach && !is_repeatable {
@@ -300,7 +305,7 @@ impl Plan {
         ledger: &Ledger,
         runs_doubtful: bool,
     ) -> anyhow::Result<()> {
-        let Some(Listed { table, states }) = self.listed_by_others(&[])? else {
+        let Some(ToolStates { table, states }) = self.listed_by_others(&[])? else {
             return Ok(());
         };
         let all = self.layout.migrations.iter().zip(&states);

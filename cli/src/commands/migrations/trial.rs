@@ -117,8 +117,8 @@ async fn compare(
 ) -> anyhow::Result<Vec<Change>> {
     let uuid = &branch.uuid;
     // This request waits until the branch is copied.
-    let patient = target.client(tidemark_protocol::contract::DEADLINE_MAX)?;
-    let before = progress::during("copying the database", patient.current_bookmark(uuid)).await;
+    let slow_client = target.client(tidemark_protocol::contract::DEADLINE_MAX)?;
+    let before = progress::during("copying the database", slow_client.current_bookmark(uuid)).await;
     let before = before.with_context(|| format!("read the branch {}", branch.name))?;
     for (index, migration) in migrations.iter().enumerate() {
         let applied = migration.apply(branch, target, &mut recorded, &migrations[index + 1..]);
@@ -127,7 +127,7 @@ async fn compare(
             "another client has just applied other migrations: try again"
         );
     }
-    let preview = patient.preview_restore(uuid, Past::Bookmark(before));
+    let preview = slow_client.preview_restore(uuid, Past::Bookmark(before));
     let differences = progress::during("comparing", preview).await;
     let mut differences = differences.context("the migrations ran, but the comparison failed")?;
     let own_tables = [branch.table.clone(), checksums::table(&branch.table)];

@@ -23,7 +23,7 @@ use super::ledger::{Entry, Ledger};
 use crate::terminal;
 
 /// How many transactions of the history to fetch, on the first and second attempt. The first usually suffices.
-const LOOKED_AT: [usize; 2] = [20, 1000];
+const HISTORY_LIMITS: [usize; 2] = [20, 1000];
 const WRITTEN_SINCE: &str = "it was written to after this migration, and an undo would lose that. Write a new migration instead";
 const NOT_IN_HISTORY: &str = "its history has no state from just before this migration. That is so if the migration was its first write, \
     is older than the history, or came with a template, a branch, a dump or a baseline. Write a new migration instead";
@@ -121,7 +121,7 @@ async fn find_transaction(
     };
     // Convert to the history's time format, so that the two can be compared as text.
     let second = record.applied_at.replacen(' ', "T", 1);
-    for limit in LOOKED_AT {
+    for limit in HISTORY_LIMITS {
         let query = HistoryQuery {
             until: Some(Past::Bookmark(present).into()),
             schema_only: false,

@@ -8,12 +8,12 @@ use tidemark_protocol::sql::{tokens, unquoted};
 use crate::commands::migrations::LocalSchema;
 
 /// A line of the file, and what is wrong there.
-type Remark = (usize, String);
+type Diagnostic = (usize, String);
 
 pub(super) struct Compiled {
     /// The columns of the last statement.
     pub(super) columns: Vec<Column>,
-    pub(super) warnings: Vec<Remark>,
+    pub(super) warnings: Vec<Diagnostic>,
 }
 
 pub(super) struct Column {
@@ -29,7 +29,7 @@ struct Columns(Vec<Column>);
 pub(super) fn compile(
     schema: &mut LocalSchema,
     definition: &Definition,
-) -> Result<Compiled, Remark> {
+) -> Result<Compiled, Diagnostic> {
     let tables = schema
         .texts("SELECT name, sql FROM sqlite_schema WHERE type = 'table'")
         .map_err(|it| (definition.line, it))?;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use tidemark_apps::{Declared, Definition, ValueType, is_name};
+use tidemark_apps::{Definition, TypedName, ValueType, is_name};
 
 use super::compile::Column;
 
@@ -36,11 +36,11 @@ fn object(fields: impl Iterator<Item = String>) -> String {
 }
 
 fn argument(
-    Declared {
+    TypedName {
         name,
         kind,
         is_optional,
-    }: &Declared,
+    }: &TypedName,
 ) -> String {
     let written = type_name(*kind);
     match is_optional {

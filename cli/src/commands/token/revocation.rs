@@ -40,15 +40,15 @@ pub(super) struct NodeArgs {
 
 impl NodeArgs {
     /// Sends a request to the given node, or to the saved nodes in turn until one responds.
-    async fn ask<A>(
+    async fn send<A>(
         &self,
-        question: impl AsyncFn(&NodeClient) -> Result<A, NodeError>,
+        request: impl AsyncFn(&NodeClient) -> Result<A, NodeError>,
     ) -> anyhow::Result<A> {
         let nodes = self.access.nodes(self.url.as_slice())?;
         let mut urls = nodes.urls.iter().peekable();
         while let Some(url) = urls.next() {
             let node = nodes.access.node(url)?;
-            match question(&node).await {
+            match request(&node).await {
                 Err(NodeError::Unanswered(_)) if urls.peek().is_some() => {}
                 answer => return answer.map_err(|error| explain(&node, error)),
             }
@@ -61,13 +61,13 @@ impl NodeArgs {
 pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
     let token = identify(&args.revoked)?;
     let revoke = async |node: &NodeClient| node.revoke_token(&token).await;
-    let RevokedToken { id, .. } = args.node.ask(revoke).await?;
+    let RevokedToken { id, .. } = args.node.send(revoke).await?;
     Ok(format!("token {id} is revoked\n"))
 }
 
 /// Lists the revoked tokens that have not expired.
 pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
-    let tokens = args.ask(async |node| node.revoked_tokens().await).await?;
+    let tokens = args.send(async |node| node.revoked_tokens().await).await?;
     note!(
         "These are the revoked tokens. Nodes do not store the valid ones, so those cannot be listed."
     );

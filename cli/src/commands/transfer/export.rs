@@ -16,7 +16,7 @@ use tidemark_protocol::convert::{FileFormat, OutputFile, unpacked_name};
 use tidemark_protocol::dump::DumpOptions;
 use tokio::task::spawn_blocking;
 
-use super::remote::Wanted;
+use super::remote::ExportState;
 use super::{Endpoint, Target};
 use crate::progress::Progress;
 use crate::terminal::{self, note};
@@ -29,7 +29,7 @@ const OTHER_FORMATS: [&str; 31] = [
     "pdf", "docx", "psv", "geojson", "bson", "pkl", "sav", "dta",
 ];
 /// File extensions of unsupported archive and compression formats.
-const OTHER_PACKINGS: [&str; 10] = [
+const OTHER_ARCHIVES: [&str; 10] = [
     "zip", "tar", "tgz", "7z", "rar", "xz", "bz2", "lz4", "lzma", "br",
 ];
 
@@ -116,7 +116,7 @@ impl Destination {
             .unwrap_or_default()
             .to_string_lossy()
             .to_ascii_lowercase();
-        if OTHER_PACKINGS.contains(&&*ending) {
+        if OTHER_ARCHIVES.contains(&&*ending) {
             bail!("an export cannot write .{ending}: to compress it, end the name in .gz or .zst");
         }
         if self.format.is_none() && OTHER_FORMATS.contains(&&*ending) {
@@ -186,16 +186,16 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
         ..DumpOptions::default()
     };
     let wanted = if let Some(at) = args.at {
-        Wanted::Past(
+        ExportState::Past(
             endpoint
                 .client
                 .find_bookmark(&endpoint.database, at)
                 .await?,
         )
     } else if args.newest {
-        Wanted::Newest
+        ExportState::Newest
     } else {
-        Wanted::Any
+        ExportState::Any
     };
     fetch(endpoint, &options, wanted, &sql).await?;
     let (database, is_file) = (endpoint.database.clone(), file.is_some());
@@ -232,7 +232,7 @@ pub(crate) async fn dump(
         tables: table.into_iter().collect(),
         ..DumpOptions::default()
     };
-    fetch(endpoint, &options, Wanted::Any, file.path()).await?;
+    fetch(endpoint, &options, ExportState::Any, file.path()).await?;
     Ok(file)
 }
 
@@ -240,7 +240,7 @@ pub(crate) async fn dump(
 async fn fetch(
     endpoint: &Endpoint,
     options: &DumpOptions,
-    wanted: Wanted,
+    wanted: ExportState,
     into: &Path,
 ) -> anyhow::Result<()> {
     let request = endpoint.client.new_request_id();

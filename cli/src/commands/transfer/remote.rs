@@ -1,7 +1,7 @@
 //! Drives an import or an export to its end, with retries and progress bars.
 //!
 //! All tries of an import share one request id, so it counts once. If the leader dies, the uploaded file is lost. It is then sent
-//! to the next leader, within [`AGAIN_MAX`].
+//! to the next leader, within [`RESTART_WINDOW`].
 
 use std::path::Path;
 use std::pin::pin;
@@ -36,7 +36,7 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
 const OUTAGE_WAIT: Duration = Duration::from_secs(3);
 /// How long after its first attempt an import may be restarted. It may then run for ten minutes, and a node keeps the request id for
 /// fifteen, so a later restart could be applied twice.
-const AGAIN_MAX: Duration = Duration::from_secs(4 * 60);
+const RESTART_WINDOW: Duration = Duration::from_secs(4 * 60);
 const TOO_LATE: &str = "it is too late to try the import again";
 /// The maximum number of attempts to upload a file.
 const UPLOADS_MAX: u32 = 4;
@@ -51,7 +51,7 @@ pub(super) struct Remote {
 
 /// Which state an export accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Wanted {
+pub(super) enum ExportState {
     /// Only the leader's state will do.
     Newest,
     /// A node's own copy will do if no leader can be reached.
@@ -68,7 +68,7 @@ struct NoLeader;
 /// The node that was receiving the upload is unreachable, or no longer the leader.
 #[derive(Debug, thiserror::Error)]
 #[error("the upload broke off: {0}")]
-struct BrokenOff(String);
+struct UploadAborted(String);
 
 /// Why an import did not take effect.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +81,7 @@ pub(crate) struct Refused(pub(crate) String);
 pub(crate) struct OutcomeUnknown(RequestId);
 
 /// The state that all attempts of one import share.
-struct Tries {
+struct Attempts {
     request: RequestId,
     /// The send time of the first attempt that may have started the import.
     first: OnceLock<AttemptTime>,
@@ -103,7 +103,7 @@ impl AttemptTime {
                 .saturating_sub(first.since_1970)
                 .max(at - first.at)
         };
-        if first.is_some_and(|first| age(first) > AGAIN_MAX) {
+        if first.is_some_and(|first| age(first) > RESTART_WINDOW) {
             let reason = TOO_LATE.to_owned();
             return Err(Error::Config { reason });
         }
@@ -133,7 +133,7 @@ impl Remote {
         script: &ScriptFile,
         request: RequestId,
     ) -> anyhow::Result<Option<String>> {
-        let tries = Tries {
+        let tries = Attempts {
             request,
             first: OnceLock::new(),
         };
@@ -148,12 +148,12 @@ impl Remote {
         &self,
         source: &str,
         script: &ScriptFile,
-        tries: &Tries,
+        tries: &Attempts,
     ) -> anyhow::Result<Option<String>> {
         let mut begun = self.begin_import(script, tries).await?;
         let first = tries.first.get().map_or_else(Instant::now, |it| it.at);
         loop {
-            let report = self.end_of_import(begun, tries).await?;
+            let report = self.poll_import(begun, tries).await?;
             match report.status {
                 Some(JobStatus::Complete) => {
                     let result = report.result.unwrap_or_default();
@@ -173,7 +173,7 @@ impl Remote {
                 sleep(PAUSE).await;
                 self.begin_import(script, tries).await
             };
-            let again = timeout_at(first + AGAIN_MAX, again).await;
+            let again = timeout_at(first + RESTART_WINDOW, again).await;
             let again = again.unwrap_or_else(|_| Err(anyhow!(TOO_LATE)));
             let unreported = || "the node did not report how the import ended".to_owned();
             begun = again.with_context(|| report.error.unwrap_or_else(unreported))?;
@@ -181,18 +181,24 @@ impl Remote {
     }
 
     /// Sends the file if the node lacks it, and asks the node to run it.
-    async fn begin_import(&self, script: &ScriptFile, tries: &Tries) -> anyhow::Result<JobReport> {
+    async fn begin_import(
+        &self,
+        script: &ScriptFile,
+        tries: &Attempts,
+    ) -> anyhow::Result<JobReport> {
         let etag = &script.md5;
         let mut uploads = 0;
         let report = loop {
-            let (report, node) = self.ask_import(ImportRequest::Init { etag }, tries).await?;
+            let (report, node) = self
+                .send_import(ImportRequest::Init { etag }, tries)
+                .await?;
             let Some(link) = &report.upload_url else {
                 return Ok(report);
             };
             uploads += 1;
             match upload(node, link, script).await {
                 Ok(()) => break report,
-                Err(error) if error.is::<BrokenOff>() && uploads < UPLOADS_MAX => {
+                Err(error) if error.is::<UploadAborted>() && uploads < UPLOADS_MAX => {
                     sleep(PAUSE).await
                 }
                 Err(error) => return Err(error),
@@ -200,33 +206,33 @@ impl Remote {
         };
         let filename = report.filename.as_deref();
         let (report, _) = self
-            .ask_import(ImportRequest::Ingest { etag, filename }, tries)
+            .send_import(ImportRequest::Ingest { etag, filename }, tries)
             .await?;
         Ok(report)
     }
 
-    async fn end_of_import(
+    async fn poll_import(
         &self,
         mut report: JobReport,
-        tries: &Tries,
+        tries: &Attempts,
     ) -> anyhow::Result<JobReport> {
         let bar = Progress::spinner("running");
         while report.status == Some(JobStatus::Active) {
             let current_bookmark = report.at_bookmark.as_deref();
             (report, _) = self
-                .ask_import(ImportRequest::Poll { current_bookmark }, tries)
+                .send_import(ImportRequest::Poll { current_bookmark }, tries)
                 .await?;
         }
         drop(bar);
         Ok(report)
     }
 
-    async fn ask_import(
+    async fn send_import(
         &self,
         request: ImportRequest<'_>,
-        tries: &Tries,
+        tries: &Attempts,
     ) -> anyhow::Result<(JobReport, &NodeClient)> {
-        ask(&self.nodes, None, |node| async move {
+        send(&self.nodes, None, |node| async move {
             // A poll cannot start the import, so the time limit on restarts does not apply.
             let may_start = !matches!(request, ImportRequest::Poll { .. });
             let asked = AttemptTime::after(tries.first.get().copied().filter(|_| may_start))?;
@@ -248,21 +254,21 @@ impl Remote {
     pub(super) async fn export(
         &self,
         options: &DumpOptions,
-        wanted: Wanted,
+        wanted: ExportState,
         into: &Path,
         request: RequestId,
     ) -> anyhow::Result<Option<Bookmark>> {
         let bar = Progress::spinner("exporting");
         let (database, start) = (&self.database, ExportRequest::Start(options));
-        let outage_wait = (wanted == Wanted::Any).then_some(OUTAGE_WAIT);
+        let outage_wait = (wanted == ExportState::Any).then_some(OUTAGE_WAIT);
         let begin = |from| {
-            ask(&self.nodes, outage_wait, move |node| {
+            send(&self.nodes, outage_wait, move |node| {
                 node.export(database, start, from, request)
             })
         };
         let mut from = match wanted {
-            Wanted::Past(bookmark) => ExportFrom::Past(bookmark),
-            Wanted::Newest | Wanted::Any => ExportFrom::Leader,
+            ExportState::Past(bookmark) => ExportFrom::Past(bookmark),
+            ExportState::Newest | ExportState::Any => ExportFrom::Leader,
         };
         let mut begun = begin(from).await;
         if begun.as_ref().is_err_and(anyhow::Error::is::<NoLeader>) {
@@ -276,7 +282,7 @@ impl Remote {
         };
         while report.status == Some(JobStatus::Active) {
             let poll = ExportRequest::Poll(report.at_bookmark.as_deref());
-            (report, node) = ask(nodes, None, |node| {
+            (report, node) = send(nodes, None, |node| {
                 node.export(database, poll, from, request)
             })
             .await?;
@@ -303,7 +309,7 @@ impl Remote {
             .as_str()
             .and_then(|name| name.split('.').nth(1));
         let bookmark = bookmark.and_then(|bookmark| bookmark.parse().ok());
-        if let Wanted::Past(past) = wanted {
+        if let ExportState::Past(past) = wanted {
             if bookmark != Some(past) {
                 bail!(
                     "the leader runs an earlier version, which cannot export a past state: export a branch of it"
@@ -321,7 +327,7 @@ impl Remote {
 ///
 /// Every request of an import or export may be repeated. With `outage_wait`, this fails with [`NoLeader`] once the nodes have
 /// reached no leader for that long.
-async fn ask<'n, F: Future<Output = Result<JobReport, NodeError>>>(
+async fn send<'n, F: Future<Output = Result<JobReport, NodeError>>>(
     nodes: &'n [NodeClient],
     outage_wait: Option<Duration>,
     request: impl Fn(&'n NodeClient) -> F,
@@ -375,17 +381,19 @@ async fn upload(node: &NodeClient, link: &str, script: &ScriptFile) -> anyhow::R
                 )
             }
             Err(NodeError::Rejected(answer)) if matches!(answer.status(), 424 | 503) => {
-                Err(BrokenOff(answer.to_string()).into())
+                Err(UploadAborted(answer.to_string()).into())
             }
             Err(NodeError::Rejected(answer)) => bail!("it was refused: {answer}"),
             // Keep only the root cause: the outer errors quote the upload link, which is a secret.
             Err(error @ NodeError::Unanswered(_)) => {
-                Err(BrokenOff(anyhow::Error::new(error).root_cause().to_string()).into())
+                Err(UploadAborted(anyhow::Error::new(error).root_cause().to_string()).into())
             }
             sent => Ok(sent?),
         }
     };
-    while_moving(&bar, sending).await.context("send the file")
+    with_stall_timeout(&bar, sending)
+        .await
+        .context("send the file")
 }
 
 async fn download(node: &NodeClient, link: &str, into: &Path) -> anyhow::Result<()> {
@@ -401,11 +409,11 @@ async fn download(node: &NodeClient, link: &str, into: &Path) -> anyhow::Result<
             received => received.context("fetch the export"),
         }
     };
-    while_moving(&bar, receiving).await
+    with_stall_timeout(&bar, receiving).await
 }
 
 /// Waits for a transfer for as long as its progress bar advances.
-async fn while_moving(
+async fn with_stall_timeout(
     bar: &ProgressBar,
     transfer: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {

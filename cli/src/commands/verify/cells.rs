@@ -64,7 +64,7 @@ async fn leader(cell: CellId, map: &ClusterMap, access: &Access) -> anyhow::Resu
     let mut why = anyhow!("none of its voters leads");
     for voter in voters {
         let Some(url) = &voter.url else { continue };
-        match Node::reach(url, access).await {
+        match Node::connect(url, access).await {
             Ok(node) if node.status.leading && node.id() == voter.node => {
                 let cell = Some(cell);
                 return Ok(Node { cell, ..node });
@@ -84,7 +84,7 @@ async fn cell_of(node: &Node, map: &ClusterMap, access: &Access) -> Option<CellI
             let url = node.status.primary_url.as_ref()?;
             match map.nodes.iter().find(|it| it.url.as_ref() == Some(url)) {
                 Some(listed) => listed.node,
-                None => Node::reach(url, access).await.ok()?.id(),
+                None => Node::connect(url, access).await.ok()?.id(),
             }
         }
     };

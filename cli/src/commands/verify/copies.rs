@@ -11,7 +11,7 @@ pub(crate) enum Copy {
     /// The node does not list the database.
     Missing,
     /// The node is a replica, and the database is not replicated, or not to its region.
-    Elsewhere,
+    NotReplicated,
     /// The node need not have a copy: it is in another cell, or is a replica that only fetches copies on demand.
     NotHeld,
     /// The node reports that its copy is corrupt, and does not serve it.
@@ -32,7 +32,7 @@ pub(crate) enum Verdict {
     /// At least one copy is corrupt or has diverged. Waiting will not fix that.
     Differ,
     /// Undecided: the copies may still come to agree.
-    Open,
+    Undecided,
 }
 
 impl Copy {
@@ -42,7 +42,7 @@ impl Copy {
             Self::Claimed(position) => Some(*position),
             Self::Verified(verification) => Some(verification.position),
             Self::Missing
-            | Self::Elsewhere
+            | Self::NotReplicated
             | Self::NotHeld
             | Self::Damaged(_)
             | Self::Unread(_) => None,
@@ -53,23 +53,23 @@ impl Copy {
 /// Judges the copies of one database.
 pub(crate) fn judge(copies: &[Copy]) -> Verdict {
     let torn = |copy: &Copy| matches!(copy, Copy::Verified(found) if !found.intact);
-    if copies.iter().any(torn) || split(copies) {
+    if copies.iter().any(torn) || have_diverged(copies) {
         return Verdict::Differ;
     }
     let mut verified = Vec::new();
     for copy in copies {
         match copy {
-            Copy::Elsewhere | Copy::NotHeld => {}
+            Copy::NotReplicated | Copy::NotHeld => {}
             Copy::Verified(verification) => verified.push(verification.position),
             Copy::Missing | Copy::Damaged(_) | Copy::Claimed(_) | Copy::Unread(_) => {
-                return Verdict::Open;
+                return Verdict::Undecided;
             }
         }
     }
     if verified.windows(2).all(|pair| pair[0] == pair[1]) {
         Verdict::Agree
     } else {
-        Verdict::Open
+        Verdict::Undecided
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn all_at_one_position(copies: &[Copy]) -> bool {
     let mut first = None;
     copies
         .iter()
-        .filter(|copy| !matches!(copy, Copy::Elsewhere | Copy::NotHeld))
+        .filter(|copy| !matches!(copy, Copy::NotReplicated | Copy::NotHeld))
         .all(|copy| {
             let position = copy.position();
             position.is_some() && *first.get_or_insert(position) == position
@@ -86,7 +86,7 @@ pub(crate) fn all_at_one_position(copies: &[Copy]) -> bool {
 }
 
 /// Whether two copies have the same epoch and sequence number, but different checksums.
-fn split(copies: &[Copy]) -> bool {
+fn have_diverged(copies: &[Copy]) -> bool {
     let positions: Vec<Position> = copies.iter().filter_map(Copy::position).collect();
     positions.iter().enumerate().any(|(index, a)| {
         let later = &positions[index + 1..];
@@ -126,7 +126,10 @@ mod tests {
             judge(&[read(at(3, 7), 7), read(at(3, 7), 7)]),
             Verdict::Agree
         );
-        assert_eq!(judge(&[read(at(3, 7), 7), Copy::Elsewhere]), Verdict::Agree);
+        assert_eq!(
+            judge(&[read(at(3, 7), 7), Copy::NotReplicated]),
+            Verdict::Agree
+        );
     }
 
     #[test]
@@ -154,7 +157,7 @@ mod tests {
         ] {
             assert_eq!(
                 judge(&[read(at(3, 7), 7), other.clone()]),
-                Verdict::Open,
+                Verdict::Undecided,
                 "{other:?}"
             );
         }
@@ -165,7 +168,7 @@ mod tests {
         assert!(all_at_one_position(&[
             Copy::Claimed(at(3, 7)),
             Copy::Claimed(at(3, 7)),
-            Copy::Elsewhere
+            Copy::NotReplicated
         ]));
         assert!(!all_at_one_position(&[
             Copy::Claimed(at(3, 7)),

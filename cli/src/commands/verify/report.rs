@@ -5,12 +5,12 @@ use std::io::Write as _;
 use tidemark_client::Role;
 use tidemark_convert::counted;
 use tidemark_engine::Severity;
-use tidemark_recovery::verify::Inspected;
+use tidemark_recovery::verify::NodeInspection;
 
 use crate::output::{blank_table, fitted};
 use crate::terminal;
 
-pub(super) fn print(seen: &Inspected) -> anyhow::Result<()> {
+pub(super) fn print(seen: &NodeInspection) -> anyhow::Result<()> {
     let mut out = terminal::stdout();
     let mut table = blank_table();
     table.set_header(["database", "position", "pages", "under the WAL", "sound"]);

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::access::Access;
 
 /// The delay before a retry.
-const AGAIN: Duration = Duration::from_millis(300);
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// How long a member may take to accept a connection.
 const CONNECT_WAIT: Duration = Duration::from_secs(2);
 /// How long one answer may take. This is longer than the leader's own deadline.
@@ -30,11 +30,11 @@ pub(super) enum CellError {
     #[error("the cell refuses")]
     Refused(#[source] CellRefusal),
     #[error("it was not done within the deadline; the last answer")]
-    Late(#[source] CellRefusal),
+    TimedOut(#[source] CellRefusal),
     #[error("no member of the cell answers: {reason}")]
-    Silent { reason: String },
+    Unreachable { reason: String },
     #[error("'{url}' does not answer as a member of a cell does: {reason}")]
-    Strange { url: String, reason: String },
+    BadResponse { url: String, reason: String },
 }
 
 impl Leader {
@@ -60,13 +60,13 @@ impl Leader {
         request: impl AsyncFn(&NodeClient) -> Result<A, NodeError>,
     ) -> Result<A, CellError> {
         let mut next = VecDeque::from(self.given.clone());
-        let mut last = CellError::Silent {
+        let mut last = CellError::Unreachable {
             reason: "there was no time to ask".to_owned(),
         };
         while !self.deadline.has_passed() {
             let Some(url) = next.pop_front() else {
                 next.extend(self.given.iter().cloned());
-                sleep(AGAIN).await;
+                sleep(RETRY_PAUSE).await;
                 continue;
             };
             let once = async { request(&self.client(&url)?).await };
@@ -85,21 +85,21 @@ impl Leader {
                             (refusal.code, answer.leader())
                         {
                             next.push_back(leader.to_owned());
-                            sleep(AGAIN).await;
+                            sleep(RETRY_PAUSE).await;
                         }
-                        CellError::Late(refusal)
+                        CellError::TimedOut(refusal)
                     }
                     None => {
                         let reason = format!("status {}", answer.status_line());
-                        CellError::Strange { url, reason }
+                        CellError::BadResponse { url, reason }
                     }
                 }
             } else if let NodeError::Malformed(error) = error {
                 let reason = error.to_string();
-                CellError::Strange { url, reason }
+                CellError::BadResponse { url, reason }
             } else {
                 let reason = format!("{url}: {error}");
-                CellError::Silent { reason }
+                CellError::Unreachable { reason }
             };
         }
         Err(last)

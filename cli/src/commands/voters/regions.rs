@@ -9,7 +9,7 @@ use tidemark_protocol::{NodeId, Region};
 use super::short;
 
 /// The allowance for processing time in a measured round trip, in milliseconds.
-const ANSWER_MS: u64 = 5;
+const PROCESSING_MS: u64 = 5;
 /// A voter counts as down after this long without a response.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 
@@ -86,7 +86,7 @@ fn distances(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
         let shortest = pairs.entry(pair).or_insert(trip.ms);
         *shortest = trip.ms.min(*shortest);
     }
-    pairs.retain(|_, ms| *ms > ROUND_TRIP_MS_MAX + ANSWER_MS);
+    pairs.retain(|_, ms| *ms > ROUND_TRIP_MS_MAX + PROCESSING_MS);
     let warning = |((one, other), ms)| {
         format!(
             "warning: a round trip between voters {} and {} takes {ms} ms; above {ROUND_TRIP_MS_MAX} ms the cell may keep \
@@ -100,23 +100,23 @@ fn distances(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
 
 /// Returns a line about the preferred leader region (`lead-in`), if any voter sets it.
 fn lead_in(voters: &[&CellMember]) -> Option<String> {
-    let wishes: BTreeSet<_> = voters
+    let preferred: BTreeSet<_> = voters
         .iter()
         .filter_map(|voter| voter.lead_in.as_ref())
         .collect();
-    let wanted = *wishes.first()?;
+    let wanted = *preferred.first()?;
     if voters
         .iter()
         .any(|voter| voter.lead_in.as_ref() != Some(wanted))
     {
-        let wish = |voter: &&CellMember| {
+        let describe = |voter: &&CellMember| {
             let region = voter.lead_in.as_ref().map_or("none", Region::as_str);
             format!("{region} at node {}", short(voter.node))
         };
-        let wishes: Vec<_> = voters.iter().map(wish).collect();
+        let preferred: Vec<_> = voters.iter().map(describe).collect();
         return Some(format!(
             "warning: lead-in is {}: give all voters the same",
-            wishes.join(", ")
+            preferred.join(", ")
         ));
     }
     Some(if regions(voters).contains(wanted) {

@@ -25,7 +25,7 @@ pub(super) fn show(cell: &CellStatus, seen_by: NodeId, leading: bool) -> String 
                 .map_or("?".to_owned(), ToString::to_string),
             member.url.clone(),
             behind(cell, member),
-            heard(cell, member),
+            last_contact(cell, member),
         ]);
     }
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
@@ -79,7 +79,7 @@ fn behind(cell: &CellStatus, member: &CellMember) -> String {
     }
 }
 
-fn heard(cell: &CellStatus, member: &CellMember) -> String {
+fn last_contact(cell: &CellStatus, member: &CellMember) -> String {
     match member.silent_ms.map(Duration::from_millis) {
         _ if cell.leader == Some(member.node) => String::new(),
         Some(silent) if silent < SILENCE_SHOWN => "now".to_owned(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidemark_client::{AnswerStream, Answers, Error, UnreadResult};
 
-use super::{Form, Interpreter, Read};
+use super::{Interpreter, OutputStyle, ReadStats};
 use crate::output;
 use crate::shell::interrupt::Interrupt;
 use crate::shell::row_reader::RowReader;
@@ -21,9 +21,9 @@ impl Interpreter {
         waited: Duration,
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
-        let mut read = Read {
+        let mut read = ReadStats {
             waited,
-            ..Read::default()
+            ..ReadStats::default()
         };
         if let Some(served_by) = &answer.so_far().served_by {
             self.region = Some(terminal::escape(&served_by.region));
@@ -32,13 +32,13 @@ impl Interpreter {
         let mut screen = self.pager.screen(out);
         let shown = self.show(&mut answer, &mut read, &mut screen).await;
         screen.close()?;
-        let was_left = screen.was_left();
+        let was_quit = screen.was_quit();
         drop(screen);
         match shown {
             // The user left the pager, which is no error.
-            Err(_) if was_left => read.is_in_part = true,
+            Err(_) if was_quit => read.is_partial = true,
             Err(error) => {
-                if self.form == Form::Json {
+                if self.form == OutputStyle::Json {
                     // End the line of the unfinished document.
                     writeln!(out)?;
                 }
@@ -64,7 +64,7 @@ impl Interpreter {
 
     /// With `--json`, prints an error as a JSON document.
     pub(super) fn write_json_failure(&self, error: &Error, out: &mut Out<'_>) {
-        if self.form == Form::Json {
+        if self.form == OutputStyle::Json {
             // Ignore a write error, so that the caller reports the original one.
             let _ = writeln!(out, "{}", render::json_failure(error));
         }
@@ -74,24 +74,24 @@ impl Interpreter {
     pub(super) async fn show(
         &self,
         answer: &mut AnswerStream,
-        read: &mut Read,
+        read: &mut ReadStats,
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let interrupt = match self.form {
-            Form::Interactive => Interrupt::watch(),
-            Form::Tables | Form::Json => Interrupt::never(),
+            OutputStyle::Interactive => Interrupt::watch(),
+            OutputStyle::Tables | OutputStyle::Json => Interrupt::never(),
         };
         while let Some(mut rows) = RowReader::begin(answer, &interrupt).await? {
             match self.form {
-                Form::Json => mode::begin_document(&mut rows, out).await?,
-                Form::Interactive | Form::Tables => {
+                OutputStyle::Json => mode::begin_document(&mut rows, out).await?,
+                OutputStyle::Interactive | OutputStyle::Tables => {
                     let note = mode::write(&mut rows, self.mode, self.escape_formulas, out).await?;
                     read.note = read.note.take().or(note);
                 }
             }
             read.rows += rows.count();
             read.waited += rows.waited();
-            if self.form == Form::Json {
+            if self.form == OutputStyle::Json {
                 mode::end_document(answer, out)?;
             }
         }
@@ -102,20 +102,20 @@ impl Interpreter {
         &self,
         statements: &[&str],
         answers: &Answers<UnreadResult>,
-        read: &Read,
+        read: &ReadStats,
         out: &mut Out<'_>,
     ) -> std::io::Result<()> {
         let row_id = match self.form {
-            Form::Json => return Ok(()),
-            Form::Interactive => self.last_row_id(statements, &answers.results),
-            Form::Tables => None,
+            OutputStyle::Json => return Ok(()),
+            OutputStyle::Interactive => self.last_row_id(statements, &answers.results),
+            OutputStyle::Tables => None,
         };
         let mut lines = render::summary(answers, read, row_id);
         if self.timing {
             lines.push('\n');
             lines.push_str(&render::costs(answers, read.waited));
         }
-        if self.form == Form::Interactive {
+        if self.form == OutputStyle::Interactive {
             writeln!(out, "{lines}")
         } else {
             note!("{lines}");

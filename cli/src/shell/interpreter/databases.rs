@@ -3,10 +3,10 @@
 use anyhow::{Context as _, bail};
 use tidemark_client::{FailureKind, Moment, SessionStart};
 
-use super::{Form, Interpreter, Open, Question};
+use super::{Confirmation, Interpreter, Open, OutputStyle};
 use crate::output;
 use crate::output::named;
-use crate::shell::command::Scope;
+use crate::shell::command::SessionMode;
 use crate::shell::completion::{Column, Names};
 use crate::terminal::{self, Out, note};
 
@@ -30,7 +30,7 @@ impl Interpreter {
             .context("list databases")?;
         match databases.as_slice() {
             [only] => self.use_database(&only.name),
-            _ if self.form != Form::Interactive => {}
+            _ if self.form != OutputStyle::Interactive => {}
             [] => note!("there is no database yet: .create NAME makes one"),
             several => note!(
                 "no database is open: .open NAME opens one of {}",
@@ -82,10 +82,10 @@ impl Interpreter {
 
     pub(super) fn session_start(&self) -> Option<SessionStart> {
         match &self.scope {
-            Scope::Unconstrained => Some(SessionStart::Unconstrained),
-            Scope::Primary => Some(SessionStart::Primary),
-            Scope::From(bookmark) => Some(SessionStart::Bookmark(bookmark.to_string())),
-            Scope::None => None,
+            SessionMode::Unconstrained => Some(SessionStart::Unconstrained),
+            SessionMode::Primary => Some(SessionStart::Primary),
+            SessionMode::From(bookmark) => Some(SessionStart::Bookmark(bookmark.to_string())),
+            SessionMode::None => None,
         }
     }
 
@@ -125,14 +125,14 @@ impl Interpreter {
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let info = self.client.describe_database(name).await?;
-        if self.form == Form::Interactive {
+        if self.form == OutputStyle::Interactive {
             writeln!(
                 out,
                 "{} and all its tables will be deleted, on every node. Type its name to go on.",
                 info.name
             )?;
         }
-        self.question = Some(Question::Drop(info.name));
+        self.question = Some(Confirmation::Drop(info.name));
         Ok(())
     }
 
@@ -151,7 +151,7 @@ impl Interpreter {
             self.open = None;
         }
         self.refresh_completion();
-        if self.form == Form::Interactive {
+        if self.form == OutputStyle::Interactive {
             writeln!(out, "{name} is deleted")?;
         }
         Ok(())

@@ -8,9 +8,9 @@ use anyhow::{Context as _, bail};
 use clap::error::ErrorKind;
 use tidemark_client::SessionStart;
 use tidemark_convert::{Source, line_end_warning, with_line_feeds};
-use tidemark_protocol::dump::{EndCheck, cut_off_warning};
+use tidemark_protocol::dump::{TruncationCheck, cut_off_warning};
 
-use super::{Form, Interpreter};
+use super::{Interpreter, OutputStyle};
 use crate::commands::transfer::{self, Destination, Endpoint};
 use crate::terminal::{Out, note};
 
@@ -43,7 +43,7 @@ impl Interpreter {
     pub(super) async fn read(&mut self, path: &Path, out: &mut Out<'_>) -> anyhow::Result<()> {
         let sql = text_of(path)?;
         let sql = with_line_feeds(&sql);
-        EndCheck::text(&sql).with_context(|| format!("read '{}'", path.display()))?;
+        TruncationCheck::text(&sql).with_context(|| format!("read '{}'", path.display()))?;
         for warning in cut_off_warning(&sql)
             .into_iter()
             .chain(line_end_warning(&sql))
@@ -108,14 +108,14 @@ impl Interpreter {
     pub(super) async fn unless_interrupted<T>(
         &self,
         work: impl Future<Output = anyhow::Result<T>>,
-        given_up: &'static str,
+        message: &'static str,
     ) -> anyhow::Result<T> {
-        if self.form != Form::Interactive {
+        if self.form != OutputStyle::Interactive {
             return work.await;
         }
         tokio::select! {
             done = work => done,
-            _ = tokio::signal::ctrl_c() => bail!(given_up),
+            _ = tokio::signal::ctrl_c() => bail!(message),
         }
     }
 }

@@ -3,13 +3,13 @@
 use anyhow::Context as _;
 use tidemark_client::{Error, FailureKind, Meta};
 
-use super::{Form, Interpreter};
+use super::{Interpreter, OutputStyle};
 use crate::commands::transfer::{self, Refused};
 use crate::shell::dump::{self, Dump, Origin};
 use crate::shell::statement_queue::{BYTES_MAX, STATEMENTS_MAX};
 use crate::terminal::Out;
 
-const KEEPING: &str = "keep the dump in a temporary file";
+const SPOOLING: &str = "keep the dump in a temporary file";
 
 impl Interpreter {
     /// Takes a statement that may begin, continue or end a dump.
@@ -20,7 +20,7 @@ impl Interpreter {
     ) -> anyhow::Result<()> {
         let follows = std::mem::replace(&mut self.follows_keys_off, dump::is_keys_off(statement));
         if let Some(dump) = &mut self.loading {
-            let is_taken = dump.take(statement).context(KEEPING)?;
+            let is_taken = dump.take(statement).context(SPOOLING)?;
             if !is_taken || dump.is_committed() {
                 self.end_dump(out).await?;
             }
@@ -31,7 +31,7 @@ impl Interpreter {
         if let Some(origin) = Origin::of(statement, follows) {
             self.run_queued(out).await?;
             if !self.in_transaction() {
-                self.loading = Some(Dump::new(origin).context(KEEPING)?);
+                self.loading = Some(Dump::new(origin).context(SPOOLING)?);
                 return Ok(());
             }
         }
@@ -48,11 +48,11 @@ impl Interpreter {
             return self.replay(&mut dump, out).await;
         }
         let endpoint = self.endpoint()?;
-        let work = transfer::import_sql(dump.path().context(KEEPING)?, "the dump", &endpoint);
+        let work = transfer::import_sql(dump.path().context(SPOOLING)?, "the dump", &endpoint);
         let given_up = "stopped waiting; the dump may still be loaded";
         let error = match self.unless_interrupted(work, given_up).await {
             Ok(bookmark) => {
-                if self.form == Form::Json {
+                if self.form == OutputStyle::Json {
                     let meta = serde_json::to_string(&Meta::default())?;
                     let bookmark = serde_json::to_string(&bookmark)?;
                     let rest = format!(r#""meta":{meta},"bookmark":{bookmark}"#);
@@ -93,8 +93,8 @@ impl Interpreter {
         let first = usize::from(dump.origin == Origin::Sqlite);
         let replayed = async {
             let (mut count, mut bytes) = (0, 0);
-            for statement in dump.read().context(KEEPING)?.skip(first) {
-                let statement = statement.context(KEEPING)?;
+            for statement in dump.read().context(SPOOLING)?.skip(first) {
+                let statement = statement.context(SPOOLING)?;
                 self.queue.push(&[statement.trim_end()]);
                 (count, bytes) = (count + 1, bytes + statement.len());
                 if count >= STATEMENTS_MAX || bytes >= BYTES_MAX {
@@ -108,7 +108,7 @@ impl Interpreter {
             self.run_queued(out).await
         };
         match replayed.await {
-            Err(error) if dump.may_end() => Err(self.give_up(error).await),
+            Err(error) if dump.may_end() => Err(self.abort(error).await),
             replayed => replayed,
         }
     }

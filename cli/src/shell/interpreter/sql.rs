@@ -15,7 +15,7 @@ use tidemark_client::{
 };
 use tidemark_protocol::value::without_params;
 
-use super::{Form, Interpreter};
+use super::{Interpreter, OutputStyle};
 use crate::progress::during;
 use crate::shell::statement_kind::{self, Kind};
 use crate::shell::statement_queue::{QueuedStatement, Request};
@@ -79,7 +79,7 @@ impl Interpreter {
 
     /// Runs what is still queued at the end of the input. Fails if a `.drop` is unconfirmed or a transaction is open.
     pub(crate) async fn end(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
-        if let Some(super::Question::Drop(name)) = self.question.take() {
+        if let Some(super::Confirmation::Drop(name)) = self.question.take() {
             bail!("{name} is still there: the input ends before its name was typed again");
         }
         if self.loading.take_if(|dump| !dump.may_end()).is_some() {
@@ -104,7 +104,7 @@ impl Interpreter {
     }
 
     /// Rolls back the transaction that an error has left open, and adds that to the error.
-    pub(crate) async fn give_up(&mut self, error: anyhow::Error) -> anyhow::Error {
+    pub(crate) async fn abort(&mut self, error: anyhow::Error) -> anyhow::Error {
         self.queue.clear();
         if !self.in_transaction() {
             return error;
@@ -163,7 +163,7 @@ impl Interpreter {
         statements: &[&str],
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
-        if !statements.iter().any(|one| Kind::of(one).controls()) {
+        if !statements.iter().any(|one| Kind::of(one).is_control()) {
             return self.query(text, out).await;
         }
         for one in statements {
@@ -177,7 +177,7 @@ impl Interpreter {
                 (Kind::Savepoint, _) => {
                     bail!("savepoints work only in the present: .at alone returns to it")
                 }
-                (kind, is_open) if kind.controls() => self.in_past_transaction = !is_open,
+                (kind, is_open) if kind.is_control() => self.in_past_transaction = !is_open,
                 _ => self.query(one, out).await?,
             }
         }
@@ -201,7 +201,7 @@ impl Interpreter {
             self.run_steps(steps, out).await
         };
         match sent {
-            Err(error) if is_wrapped => Err(self.give_up(error).await),
+            Err(error) if is_wrapped => Err(self.abort(error).await),
             Err(error) if self.transaction() == TransactionState::Lost && !self.queue.is_script => {
                 Err(anyhow!("{error:#}\n{LOST}"))
             }
@@ -253,14 +253,14 @@ impl Interpreter {
         if commits_each {
             self.queue.record_duration(done, waited);
             // After a timeout or overload in mid-batch, requeue the statements that did not run, so that they are retried.
-            let passing = [FailureKind::Overloaded, FailureKind::Deadline].map(Some);
-            if done > 0 && error.take_if(|it| passing.contains(&it.kind())).is_some() {
+            let transient = [FailureKind::Overloaded, FailureKind::Deadline].map(Some);
+            if done > 0 && error.take_if(|it| transient.contains(&it.kind())).is_some() {
                 self.queue.put_back(steps.split_off(done));
             }
         }
         // A transaction that failed in its first request has nothing to show.
         if error.is_none() || (done > 0 && steps[0].kind != Kind::Begin) {
-            let is_shown = |step: &&QueuedStatement| !step.kind.controls();
+            let is_shown = |step: &&QueuedStatement| !step.kind.is_control();
             let mut shown = steps.iter().map(|step| is_shown(&step));
             answers.results.retain(|_| shown.next() == Some(true));
             let shown = steps[..done].iter().filter(is_shown);
@@ -284,12 +284,12 @@ impl Interpreter {
 
 /// Waits for an answer. At a terminal Ctrl-C ends the wait, elsewhere the program.
 async fn wait<T>(
-    form: Form,
+    form: OutputStyle,
     request: RequestId,
     answer: impl Future<Output = T>,
 ) -> anyhow::Result<T> {
     let answer = during("running", answer);
-    if form != Form::Interactive {
+    if form != OutputStyle::Interactive {
         return Ok(answer.await);
     }
     tokio::select! {

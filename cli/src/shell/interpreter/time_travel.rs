@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use tidemark_client::{HistoryQuery, Moment, Past};
 
-use super::{Form, Interpreter, Question};
+use super::{Confirmation, Interpreter, OutputStyle};
 use crate::commands::db::{HISTORY_LIMIT, history_text, preview_text};
 use crate::moment::short;
 use crate::progress::during;
@@ -66,17 +66,17 @@ impl Interpreter {
         let to =
             to.context(".restore takes a moment such as 5m ago, unless it follows a .preview")?;
         let to = self.pin(to).await?;
-        if self.form != Form::Interactive {
+        if self.form != OutputStyle::Interactive {
             return self.restore(to, out).await;
         }
-        self.question = Some(Question::Restore(to));
+        self.question = Some(Confirmation::Restore(to));
         let previewed = self.preview(to, out).await;
         // Keep the prompt after an I/O error, which may only mean that the user quit the pager early.
         if previewed
             .as_ref()
             .is_err_and(|error| !error.is::<std::io::Error>())
         {
-            self.forget_question();
+            self.cancel_prompt();
         }
         previewed
     }
@@ -109,8 +109,8 @@ impl Interpreter {
             )
         };
         match self.form {
-            Form::Interactive => writeln!(out, "{text}")?,
-            Form::Tables | Form::Json => note!("{text}"),
+            OutputStyle::Interactive => writeln!(out, "{text}")?,
+            OutputStyle::Tables | OutputStyle::Json => note!("{text}"),
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use tidemark_client::{AnswerStream, FailureKind, LiveAnswer, SessionStart, WatchEvent};
 
-use super::{Form, Interpreter, Read};
+use super::{Interpreter, OutputStyle, ReadStats};
 use crate::shell::interrupt::Interrupt;
 use crate::terminal::{Out, note};
 use crate::{moment, output};
@@ -31,8 +31,8 @@ impl Interpreter {
             watch = watch.every(interval);
         }
         let interrupt = match self.form {
-            Form::Interactive => Interrupt::watch(),
-            Form::Tables | Form::Json => Interrupt::never(),
+            OutputStyle::Interactive => Interrupt::watch(),
+            OutputStyle::Tables | OutputStyle::Json => Interrupt::never(),
         };
         let mut has_answered = false;
         loop {
@@ -72,15 +72,15 @@ impl Interpreter {
             moment::local(&jiff::Timestamp::now().to_string()),
             moment::short(answer.bookmark)
         );
-        let (mut rows, mut read) = (AnswerStream::from(answer), Read::default());
+        let (mut rows, mut read) = (AnswerStream::from(answer), ReadStats::default());
         self.show(&mut rows, &mut read, out).await?;
         if let Some(text) = read.note {
             note!("{text}");
         }
         match self.form {
-            Form::Interactive => writeln!(out, "{summary} · Ctrl-C stops")?,
-            Form::Tables => note!("{summary}"),
-            Form::Json => {}
+            OutputStyle::Interactive => writeln!(out, "{summary} · Ctrl-C stops")?,
+            OutputStyle::Tables => note!("{summary}"),
+            OutputStyle::Json => {}
         }
         Ok(out.flush()?)
     }

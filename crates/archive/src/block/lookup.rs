@@ -9,7 +9,7 @@ use super::index::Frame;
 use super::{Block, BlockError, BlockHeader, BlockIndex, unpacker};
 
 /// A page with its number.
-type Numbered<'p> = (PageNo, &'p [u8; PAGE_SIZE]);
+type NumberedPage<'p> = (PageNo, &'p [u8; PAGE_SIZE]);
 
 /// Iterates over the requested pages that a block contains.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl<R: Read + Seek + Clone> BlockLookup<R> {
                 (block, usize::from(at.reached(&header.last)), None)
             }
             _ => {
-                let block = Block::skim(header, packed.clone())?;
+                let block = Block::open_unchecked(header, packed.clone())?;
                 let points = block.points();
                 let count = points.partition_point(|point| at.reached(&point.position));
                 (block, count, Some(0))
@@ -80,7 +80,7 @@ impl<R: Read + Seek + Clone> BlockLookup<R> {
     }
 
     /// The next page that was found, by number.
-    pub(crate) fn next_page(&mut self) -> Result<Option<Numbered<'_>>, BlockError> {
+    pub(crate) fn next_page(&mut self) -> Result<Option<NumberedPage<'_>>, BlockError> {
         let Some(place) = self.places.next() else {
             return Ok(None);
         };

@@ -11,7 +11,7 @@ mod page_lookup;
 mod retention;
 mod salvage;
 
-use tidemark_archive::{ArchiveError, Found, History, State};
+use tidemark_archive::{ArchiveError, History, State, TimeLookup};
 use tidemark_protocol::{Position, StateChecksum};
 
 use crate::model::{Model, PAGES};
@@ -42,13 +42,18 @@ fn the_same_moment_names_the_same_state() {
     }
     let history = History::open(model.directory()).unwrap();
     let first = model.past.first().unwrap();
-    assert_eq!(history.at_time(first.clock_ms - 1).unwrap(), Found::Before);
+    assert_eq!(
+        history.at_time(first.clock_ms - 1).unwrap(),
+        TimeLookup::Before
+    );
     for moment in first.clock_ms..=model.past.last().unwrap().clock_ms + 1 {
         let expected = model.past.iter().rev().find(|past| past.clock_ms <= moment);
         let expected = expected.unwrap().position;
         match history.at_time(moment).unwrap() {
-            Found::At(position) | Found::Last(position) => assert_eq!(position, expected),
-            other @ (Found::Before | Found::Gap { .. }) => panic!("at {moment}: {other:?}"),
+            TimeLookup::At(position) | TimeLookup::Last(position) => assert_eq!(position, expected),
+            other @ (TimeLookup::Before | TimeLookup::Gap { .. }) => {
+                panic!("at {moment}: {other:?}")
+            }
         }
     }
 }
@@ -82,7 +87,7 @@ fn a_gap_is_refused_and_names_its_ends() {
     }
     assert!(!scratch.exists());
     let found = history.at_time(before.clock_ms + 50).unwrap();
-    let gap = Found::Gap {
+    let gap = TimeLookup::Gap {
         before: before.position,
         after: after.position,
     };

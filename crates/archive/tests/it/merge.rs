@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use tidemark_archive::{
-    Appender, ArchiveError, Found, History, Merge, MissingTail, RestoreTest, Start,
+    Appender, ArchiveError, History, Merge, MissingTail, RestoreTest, Start, TimeLookup,
 };
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{Epoch, Position};
@@ -131,6 +131,6 @@ fn time_before_a_restore_is_a_gap_only_if_the_history_lacks_the_restored_state()
         Appender::begin(home.path(), start).unwrap();
         let history = History::open(home.path()).unwrap();
         let between = history.at_time(last.clock_ms + 50).unwrap();
-        assert_eq!(between == Found::At(last.position), restored <= 9);
+        assert_eq!(between == TimeLookup::At(last.position), restored <= 9);
     }
 }

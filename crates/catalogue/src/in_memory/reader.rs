@@ -12,13 +12,13 @@ use tidemark_protocol::{
     BookmarkKey, CatalogueEntry, CellId, Incarnation, LocalId, Region, Statement, Value, ValueRef,
 };
 
-use super::{Catalogue, CatalogueChanges, CatalogueError, Rest};
+use super::{Catalogue, CatalogueChanges, CatalogueError, CellMetadata};
 use crate::databases::{bad_row, entry};
-use crate::epoch_ends::Ends;
+use crate::epoch_ends::EpochEnds;
 use crate::members::member;
 use crate::settings::{
-    BOOKMARK_KEY, CELL, CHANGES, CLOCK_STEP, EMBEDDED, ERASURES, FORMER, Former, ORIGIN, OWN_CELL,
-    PRIMARY_REGION, REGION, REVOKED,
+    BOOKMARK_KEY, CELL, CHANGES, CLOCK_STEP, EMBEDDED, ERASURES, FORMER, FormerIdentity, ORIGIN,
+    OWN_CELL, PRIMARY_REGION, REGION, REVOKED,
 };
 use crate::sql::{as_number, as_text};
 
@@ -91,22 +91,22 @@ impl CatalogueReader {
 
     /// Parses the collected rows.
     pub fn finish(self) -> Result<CatalogueReading, CatalogueError> {
-        let rest = rest(&self.settings, &self.members)?;
+        let meta = meta(&self.settings, &self.members)?;
         let Some(since) = self.since else {
-            let entries = self.databases.iter().map(|row| listed(row));
+            let entries = self.databases.iter().map(|row| parse_entry(row));
             let entries = entries.collect::<Result<_, _>>()?;
-            let ends = Ends::of(self.settings.iter().filter_map(|row| epoch_end(row)));
-            return Ok(CatalogueReading::Whole(Catalogue::new(entries, ends, rest)));
+            let ends = EpochEnds::of(self.settings.iter().filter_map(|row| epoch_end(row)));
+            return Ok(CatalogueReading::Whole(Catalogue::new(entries, ends, meta)));
         };
         let read = self.databases.len() as u64;
-        if rest.changes != since.checked_add(read) {
+        if meta.changes != since.checked_add(read) {
             return Ok(CatalogueReading::Lost);
         }
-        let databases = self.databases.iter().map(|row| changed(row));
+        let databases = self.databases.iter().map(|row| parse_change(row));
         let databases = databases.collect::<Result<_, _>>()?;
         Ok(CatalogueReading::Changes(CatalogueChanges {
             databases,
-            rest,
+            meta,
         }))
     }
 }
@@ -120,7 +120,7 @@ impl Catalogue {
         origin: Option<(LocalId, Origin)>,
         ends: &[EpochEnd],
     ) -> Self {
-        let rest = Rest {
+        let meta = CellMetadata {
             bookmark_key,
             primary_region,
             members: BTreeMap::new(),
@@ -134,11 +134,11 @@ impl Catalogue {
             former: BTreeMap::new(),
             origins: origin.into_iter().collect(),
         };
-        Self::new(Vec::new(), Ends::of(ends.iter().copied()), rest)
+        Self::new(Vec::new(), EpochEnds::of(ends.iter().copied()), meta)
     }
 }
 
-fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, CatalogueError> {
+fn meta(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<CellMetadata, CatalogueError> {
     let find = |key: &str| {
         let row = settings
             .iter()
@@ -177,7 +177,7 @@ fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, Catalog
         })?;
         by_node.insert(member.node, member);
     }
-    Ok(Rest {
+    Ok(CellMetadata {
         bookmark_key,
         primary_region,
         members: by_node,
@@ -240,14 +240,14 @@ fn embedded(setting: &[Value]) -> Option<(String, Generations)> {
 }
 
 /// Parses a `former/` setting into an undeleted database and its previous identity.
-fn former(setting: &[Value]) -> Option<(LocalId, Former)> {
+fn former(setting: &[Value]) -> Option<(LocalId, FormerIdentity)> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
     };
     let database = key.strip_prefix(FORMER)?.parse().ok()?;
     let (id, times) = value.split_once(' ')?;
     let (created_at, undeleted_ms) = times.split_once(' ')?;
-    let former = Former {
+    let former = FormerIdentity {
         id: id.parse().ok()?,
         created_at: created_at.to_owned(),
         undeleted_ms: undeleted_ms.parse().ok()?,
@@ -280,19 +280,19 @@ fn region(setting: &[Value]) -> Option<(Incarnation, Region)> {
     Some((key.strip_prefix(REGION)?.parse().ok()?, value.parse().ok()?))
 }
 
-fn listed(row: &[Value]) -> Result<CatalogueEntry, CatalogueError> {
+fn parse_entry(row: &[Value]) -> Result<CatalogueEntry, CatalogueError> {
     entry(row).ok_or_else(|| bad_row(row))
 }
 
 /// Parses a row of the change log into the database's id and its entry, which is `None` after a deletion.
-fn changed(row: &[Value]) -> Result<(LocalId, Option<Arc<CatalogueEntry>>), CatalogueError> {
+fn parse_change(row: &[Value]) -> Result<(LocalId, Option<Arc<CatalogueEntry>>), CatalogueError> {
     let (id, row) = row.split_first().ok_or_else(|| bad_row(row))?;
     let id: Option<LocalId> = as_text(id).and_then(|id| id.parse().ok());
     let id = id.ok_or_else(|| bad_row(row))?;
     let entry = if row.get(2) == Some(&Value::Null) {
         None
     } else {
-        Some(Arc::new(listed(row)?))
+        Some(Arc::new(parse_entry(row)?))
     };
     Ok((id, entry))
 }

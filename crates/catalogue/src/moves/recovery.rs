@@ -1,7 +1,7 @@
 //! Reads and settles the moves of a cell that was lost: in its recovery, its rejoin, or a rehearsal.
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::{CellId, DatabaseId, Epoch, Failure, LocalId, Position, Statement, Value};
 
 use super::MoveRow;
@@ -42,9 +42,9 @@ pub struct Stay {
     /// The database's move count, which orders its stays.
     pub moves: u32,
     pub content: Content,
-    pub from: Option<Neighbour>,
+    pub from: Option<MoveEnd>,
     /// Where the database moved next. `None` if the cell owns the database or has deleted it.
-    pub to: Option<Neighbour>,
+    pub to: Option<MoveEnd>,
     /// The position that the recovery restored. Set only while the cell waits to rejoin.
     pub recovered_at: Option<Position>,
 }
@@ -60,7 +60,7 @@ pub enum Content {
 
 /// The cell and local id at the other end of a move, and the position at which the database moved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Neighbour {
+pub struct MoveEnd {
     pub cell: CellId,
     pub local: LocalId,
     pub at: Option<Position>,
@@ -142,8 +142,8 @@ pub fn raise(stay: &Stay, moves: u32) -> [Statement; 2] {
 }
 
 /// Records a handover that the recovered cell lost, so that requests and history reads reach the right cell.
-pub fn give(stay: &Stay, to: Neighbour, now_ms: u64) -> Vec<Statement> {
-    let hidden = Hidden::Given(to.cell).name(stay.local, &stay.name);
+pub fn give(stay: &Stay, to: MoveEnd, now_ms: u64) -> Vec<Statement> {
+    let hidden = HiddenReason::Given(to.cell).name(stay.local, &stay.name);
     let note = "INSERT OR REPLACE INTO moves(target, source, uuid, name, number, cell, state, position, at_ms) \
          SELECT ?, uuid, ?, name, moves + 1, ?, 'given', ?, ? FROM databases WHERE uuid = ? AND name GLOB '[^!/]*'";
     let at = to.at.or(stay.recovered_at).map(|at| json(&at));

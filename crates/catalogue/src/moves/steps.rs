@@ -4,13 +4,13 @@
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::attributes::Attributes;
-use tidemark_protocol::catalogue::{EpochEnd, Hidden};
+use tidemark_protocol::catalogue::{EpochEnd, HiddenReason};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{CatalogueEntry, CellId, LocalId, Position, Statement, Value};
 
 use super::MoveRow;
 use crate::answers::{self, AnswerRow};
-use crate::changes::READ_WHOLE_AGAIN;
+use crate::changes::FORCE_FULL_RELOAD;
 use crate::registry::GenerationRange;
 use crate::settings::{ATTRIBUTES, ORIGIN, SIZE_LIMIT};
 use crate::sql::{integer, statement, text};
@@ -25,7 +25,7 @@ const FAILED_KEPT_MS: u64 = 8 * KEPT_MS;
 
 /// A database's metadata from the source's catalogue at the handover. The offer may have lacked some of it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Belongings {
+pub struct MovedMetadata {
     pub replicated: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
@@ -63,7 +63,7 @@ pub fn accept(
     let hint = entry.primary_location_hint.as_ref();
     let row = [
         text(attempt),
-        text(Hidden::Arriving.name(attempt, &entry.name)),
+        text(HiddenReason::Arriving.name(attempt, &entry.name)),
         text(&entry.created_at),
         hint.map_or(Value::Null, text),
         entry.jurisdiction.as_ref().map_or(Value::Null, text),
@@ -104,7 +104,7 @@ fn insert(
 
 /// Hides the database at the source and marks the move as given (step 4), or refuses it if the database lost its name.
 pub fn give(row: &MoveRow, at: Position, now_ms: u64) -> Vec<Statement> {
-    let hidden = text(Hidden::Given(row.cell).name(row.source, &row.name));
+    let hidden = text(HiddenReason::Given(row.cell).name(row.source, &row.name));
     let hide = "UPDATE databases SET name = ? \
         WHERE (uuid, name) = (SELECT source, name FROM moves WHERE target = ? AND state = 'leaving')";
     let decide = "UPDATE moves SET state = 'given', position = ?, at_ms = ? WHERE target = ? AND state = 'leaving' \
@@ -124,47 +124,47 @@ pub fn give(row: &MoveRow, at: Position, now_ms: u64) -> Vec<Statement> {
 pub fn open(
     row: &MoveRow,
     at: Position,
-    belongings: &Belongings,
+    metadata: &MovedMetadata,
     clock: &dyn Clock,
 ) -> Vec<Statement> {
     let now_ms = clock.unix_ms();
     let is_copying = "EXISTS (SELECT 1 FROM moves WHERE target = ?1 AND state = 'copying')";
     let database = row.target;
-    let ends = belongings.epoch_ends.iter();
+    let ends = metadata.epoch_ends.iter();
     let ends = ends.map(|end| EpochEnd { database, ..*end }.setting());
     let set =
         format!("INSERT OR REPLACE INTO settings(key, value) SELECT ?2, ?3 WHERE {is_copying}");
     let mut statements: Vec<_> = ends
         .map(|(key, value)| statement(&set, [text(database), text(key), text(value)]))
         .collect();
-    if let Some(bytes) = belongings.size_limit {
+    if let Some(bytes) = metadata.size_limit {
         let key = text(format!("{SIZE_LIMIT}{database}"));
         statements.push(statement(&set, [text(database), key, integer(bytes)]));
     }
-    if !belongings.attributes.is_empty() {
+    if !metadata.attributes.is_empty() {
         let key = text(format!("{ATTRIBUTES}{database}"));
-        let attributes = text(belongings.attributes.to_json());
+        let attributes = text(metadata.attributes.to_json());
         statements.push(statement(&set, [text(database), key, attributes]));
     }
-    if !belongings.epoch_ends.is_empty() {
-        statements.push(statement(READ_WHOLE_AGAIN, []));
+    if !metadata.epoch_ends.is_empty() {
+        statements.push(statement(FORCE_FULL_RELOAD, []));
     }
     let name =
         format!("UPDATE databases SET name = ?2, replicated = ?3 WHERE uuid = ?1 AND {is_copying}");
     let note = "UPDATE moves SET state = 'open', position = ?, at_ms = ? WHERE target = ? AND state = 'copying'";
-    let replicated = integer(belongings.replicated.into());
+    let replicated = integer(metadata.replicated.into());
     statements.extend([
         statement(&name, [text(database), text(&row.name), replicated]),
         statement(note, [position(at), integer(now_ms), text(database)]),
     ]);
-    statements.extend(answers::adopt(&belongings.answers, clock.expiry_ms()));
+    statements.extend(answers::adopt(&metadata.answers, clock.expiry_ms()));
     statements
 }
 
 /// Deletes the source's hidden copy (step 7). The target may have opened at a later position than the row has, because a write with
 /// an unknown outcome can still commit.
 pub fn delete_given(row: &MoveRow, opened: Position) -> Vec<Statement> {
-    let hidden = Hidden::Given(row.cell).name(row.source, &row.name);
+    let hidden = HiddenReason::Given(row.cell).name(row.source, &row.name);
     let is_given = "EXISTS (SELECT 1 FROM moves WHERE target = ? AND state = 'given')";
     let delete = |from: &str, key: String| {
         let sql = format!("DELETE FROM {from} = ? AND {is_given}");

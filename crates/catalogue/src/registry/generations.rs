@@ -16,7 +16,7 @@ CREATE TABLE IF NOT EXISTS generations(
   newest INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID;";
 
-pub(super) const TAKE_GENERATIONS: &str = "\
+pub(super) const UPSERT_GENERATIONS: &str = "\
 INSERT INTO generations
 SELECT value ->> '$.entry.name', value ->> '$.generations.first', value ->> '$.generations.newest'
 FROM json_each(?) WHERE value ->> 'generations' IS NOT NULL

@@ -8,7 +8,7 @@ use tidemark_protocol::{
     CatalogueEntry, CellId, DatabaseId, Epoch, Failure, LocalId, RequestId, Term,
 };
 
-use super::generations::TAKE_GENERATIONS;
+use super::generations::UPSERT_GENERATIONS;
 use super::{GenerationRange, Registry};
 use crate::answers::{self, AnswerRow};
 use crate::sql::{integer, json, statement, text};
@@ -41,7 +41,7 @@ const RIVALS: &str =
 
 /// Upserts notices. A deletion also replaces a withdrawn row: a restored cell lost that database, and the database's previous cell
 /// has the history.
-const TAKE_NOTICES: &str = "\
+const UPSERT_NOTICES: &str = "\
 INSERT INTO names(uuid, name, state, cell, moves, epoch, change, entry, deleted_by, forget_ms)
 SELECT value ->> '$.entry.uuid', value ->> '$.entry.name', value ->> 'state', ?2, value ->> '$.entry.moves', ?3,
   value ->> 'change', value -> 'entry', value ->> 'deleted_by', iif(value ->> 'state' = 'named', NULL, ?4)
@@ -52,7 +52,7 @@ ON CONFLICT(uuid) DO UPDATE SET name = excluded.name, state = excluded.state, ce
 WHERE (excluded.moves, excluded.epoch, excluded.change) > (moves, epoch, change)
   OR (state, excluded.state) = ('withdrawn', 'deleted')";
 /// Deletes expired rows except the newest, in case the clock has jumped.
-const FORGET: &str = "DELETE FROM names WHERE rowid IN \
+const EXPIRE: &str = "DELETE FROM names WHERE rowid IN \
     (SELECT rowid FROM names WHERE forget_ms < ? ORDER BY forget_ms DESC LIMIT 1000 OFFSET 1000)";
 const SWEEP: &str = "\
 UPDATE names SET state = 'withdrawn', forget_ms = ?5
@@ -116,7 +116,7 @@ pub struct Row {
 
 /// A row of the registry.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Registered {
+pub struct RegistryRow {
     pub uuid: DatabaseId,
     pub name: String,
     pub state: NameState,
@@ -160,10 +160,10 @@ impl Registry<'_> {
         let now_ms = clock.unix_ms();
         let forget_ms = integer(history_ms.saturating_add(now_ms + MARGIN_MS));
         let params = [json(&notices), cell.0.into(), epoch.0.into(), forget_ms];
-        let mut statements = vec![statement(TAKE_NOTICES, params)];
+        let mut statements = vec![statement(UPSERT_NOTICES, params)];
         if notices.iter().any(|it| it.state != NameState::Named) {
-            statements.push(statement(TAKE_GENERATIONS, [json(&notices)]));
-            statements.push(statement(FORGET, [integer(clock.expiry_ms())]));
+            statements.push(statement(UPSERT_GENERATIONS, [json(&notices)]));
+            statements.push(statement(EXPIRE, [integer(clock.expiry_ms())]));
         }
         statements.extend(answers::adopt(answers, clock.expiry_ms()));
         self.write(term, statements).await
@@ -248,7 +248,7 @@ impl Registry<'_> {
     }
 
     /// Returns the databases that have this name, newest first.
-    pub async fn holders(self, name: &str) -> Result<Vec<Registered>, Failure> {
+    pub async fn holders(self, name: &str) -> Result<Vec<RegistryRow>, Failure> {
         let sql = format!(
             "{REGISTERED} WHERE name = ? AND forget_ms IS NULL ORDER BY entry ->> 'created_at' DESC"
         );
@@ -256,7 +256,7 @@ impl Registry<'_> {
     }
 
     /// Returns the rows of these databases.
-    pub async fn rows_of(self, uuids: &[DatabaseId]) -> Result<Vec<Registered>, Failure> {
+    pub async fn rows_of(self, uuids: &[DatabaseId]) -> Result<Vec<RegistryRow>, Failure> {
         let sql = format!("{REGISTERED} WHERE uuid IN (SELECT value FROM json_each(?))");
         self.all(&sql, [json(&uuids)]).await
     }

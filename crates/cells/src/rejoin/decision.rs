@@ -15,8 +15,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use tidemark_catalogue::moves::recovery::{Content, Neighbour, Stay};
-use tidemark_catalogue::registry::{NameState, Registered};
+use tidemark_catalogue::moves::recovery::{Content, MoveEnd, Stay};
+use tidemark_catalogue::registry::{NameState, RegistryRow};
 use tidemark_protocol::LocalId;
 use tidemark_protocol::placement::CellId;
 
@@ -40,19 +40,20 @@ pub(super) fn vanished(stays: &[Stay]) -> BTreeSet<LocalId> {
 
 pub(super) fn decide(
     mut stays: Vec<Stay>,
-    registered: Option<&Registered>,
+    registered: Option<&RegistryRow>,
     recovered: &BTreeSet<CellId>,
     vanished: &BTreeSet<LocalId>,
 ) -> Decision {
-    let forgot = |cell: CellId| recovered.contains(&cell);
-    let is_touched = |stay: &Stay| forgot(stay.cell) || stay.to.is_some_and(|to| forgot(to.cell));
+    let was_recovered = |cell: CellId| recovered.contains(&cell);
+    let is_touched =
+        |stay: &Stay| was_recovered(stay.cell) || stay.to.is_some_and(|to| was_recovered(to.cell));
     let is_owned = |stay: &Stay| stay.content == Content::Held && stay.to.is_none();
     // A database that a live cell serves remains there, whatever an old backup contains.
     stays.sort_by_key(|it| {
         Reverse((
-            is_owned(it) && !forgot(it.cell),
+            is_owned(it) && !was_recovered(it.cell),
             it.moves,
-            !forgot(it.cell),
+            !was_recovered(it.cell),
             it.cell,
         ))
     });
@@ -61,12 +62,13 @@ pub(super) fn decide(
     let holds_name = matches!(state, Some(NameState::Claimed | NameState::Named));
     // The registry's move count also includes moves through a cell that has since been removed.
     let is_outrun = |stay: &Stay| {
-        registered.is_some_and(|row| holds_name && forgot(row.cell) && row.moves > stay.moves)
+        registered
+            .is_some_and(|row| holds_name && was_recovered(row.cell) && row.moves > stay.moves)
     };
     let ends_in_loss = stays.first().is_some_and(|newest| {
-        newest
-            .to
-            .is_some_and(|to| forgot(to.cell) || vanished.contains(&to.local) || is_outrun(newest))
+        newest.to.is_some_and(|to| {
+            was_recovered(to.cell) || vanished.contains(&to.local) || is_outrun(newest)
+        })
     });
     let is_lost = |stay: &Stay| ends_in_loss && !was_deleted && stay.to.is_some();
     let lost = stays
@@ -80,7 +82,8 @@ pub(super) fn decide(
 
     let mut decision = Decision::default();
     let Some((last, earlier)) = rest.split_first() else {
-        let row = registered.filter(|row| holds_name && (forgot(row.cell) || !lost.is_empty()));
+        let row =
+            registered.filter(|row| holds_name && (was_recovered(row.cell) || !lost.is_empty()));
         let known = row
             .map(|it| (&it.name, it.uuid))
             .or(lost.first().map(|it| (&it.name, it.uuid)));
@@ -141,7 +144,8 @@ pub(super) fn decide(
         ));
     }
     let is_gone = !exists && (last.to.is_none() || is_lost(last));
-    decision.unregisters = is_gone && holds_name && registered.is_some_and(|row| forgot(row.cell));
+    decision.unregisters =
+        is_gone && holds_name && registered.is_some_and(|row| was_recovered(row.cell));
     decision
         .actions
         .extend(action.map(|action| (last.clone(), action)));
@@ -156,7 +160,7 @@ pub(super) fn decide(
             .iter()
             .find(|it| it.from.is_some_and(|from| from.local == stay.local));
         let (at, next) = (next.and_then(|it| it.from?.at), next.unwrap_or(last));
-        let to = Neighbour {
+        let to = MoveEnd {
             cell: next.cell,
             local: next.local,
             at,

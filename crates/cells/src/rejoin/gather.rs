@@ -7,7 +7,7 @@ use tidemark_catalogue::settings::set_cell;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Epoch, Failure, Term};
 
-use crate::check::PAUSE_NOTICED;
+use crate::check::PAUSE_THRESHOLD;
 use crate::failures::refused;
 use crate::operations::Operations;
 use crate::steps::{Description, Step};
@@ -18,7 +18,7 @@ impl Operations {
     /// Paused voters that miss this timeout notice their pause, and check with the other cells before they serve again.
     pub(super) async fn check_is_lost(&self, cell: CellId, epoch: Epoch) -> Result<(), Failure> {
         match self
-            .send::<Description>(cell, Step::Describe, PAUSE_NOTICED)
+            .send::<Description>(cell, Step::Describe, PAUSE_THRESHOLD)
             .await
         {
             Ok(other) if other.epoch() != epoch => Err(still_runs(cell)),
@@ -26,7 +26,7 @@ impl Operations {
         }
     }
 
-    pub(super) fn reach_at(&self, cell: CellId, url: &str) {
+    pub(super) fn set_cell_url(&self, cell: CellId, url: &str) {
         self.cluster.directory.seed(cell, vec![url.to_owned()]);
         self.cluster.directory.note_leader(cell, url.to_owned());
     }

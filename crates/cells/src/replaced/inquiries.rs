@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     /// Returns the evidence that this cell is removed, replaced or stale, for a fellow voter that reaches no other cell.
-    pub(crate) fn heard_against(&self, inquiry: &Inquiry) -> Result<Vec<Evidence>, Failure> {
+    pub(crate) fn evidence_against(&self, inquiry: &Inquiry) -> Result<Vec<Evidence>, Failure> {
         let (catalogue, position, own) = (self.catalogue()?, self.position()?, self.own());
         if (catalogue.cluster(), own) != (inquiry.cluster, inquiry.cell) {
             let cluster = catalogue.cluster();
@@ -67,7 +67,7 @@ impl Cluster {
                 || evidence.missing_from(&catalogue, position).is_some()
         };
         Ok(self
-            .heard
+            .collected
             .borrow()
             .all()
             .filter(is_against)

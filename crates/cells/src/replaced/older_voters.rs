@@ -9,7 +9,7 @@ use tidemark_protocol::{Epoch, LocalId, Position, failure_texts};
 use crate::cluster::Cluster;
 use crate::evidence::{ARRIVALS_MAX, Arrival, Evidence, Inquiry};
 use crate::failures::unavailable;
-use crate::questions::{HOME_PATH, Message, Question};
+use crate::home_requests::{HOME_PATH, HomeRequest, Message};
 use crate::steps::{STEP_PATH, Step};
 use crate::waits::ROUND_WAIT;
 
@@ -81,7 +81,7 @@ impl Cluster {
             cluster: inquiry.cluster,
             cell: inquiry.cell,
             epoch: self.position()?.epoch,
-            question: Question::Rival {
+            question: HomeRequest::Rival {
                 name: String::new(),
                 request: None,
             },

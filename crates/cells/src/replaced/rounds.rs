@@ -15,7 +15,7 @@ use tidemark_protocol::{Epoch, Failure};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
-use crate::evidence::{EVIDENCE_PATH, Evidence, HEARD_PATH, Inquiry};
+use crate::evidence::{COLLECTED_PATH, EVIDENCE_PATH, Evidence, Inquiry};
 use crate::waits::{PAUSE_MAX, ROUND_WAIT};
 
 /// How long to wait for a cell's last known leader before trying its other voters.
@@ -25,7 +25,7 @@ const ELECTION_PAUSE: Duration = Duration::from_millis(100);
 
 impl Cluster {
     /// Polls the other cells for evidence, for ever.
-    pub(super) async fn keep_asking(&self) {
+    pub(super) async fn poll_cells(&self) {
         // The URL of the voter that last answered as the leader of each cell.
         let mut leaders: BTreeMap<CellId, String> = BTreeMap::new();
         let mut asks_all = true;
@@ -49,7 +49,7 @@ impl Cluster {
                     leaders.insert(cell, url);
                 }
             }
-            self.heard
+            self.collected
                 .send_if_modified(|it| !std::mem::replace(&mut it.is_first_round_over, true));
             sleep(PAUSE_MAX).await;
         }
@@ -85,12 +85,13 @@ impl Cluster {
     /// Merges the evidence that another voter of this cell has collected. The next round retries if this fails.
     async fn ask_own_voter(&self, url: &str) -> Result<(), VoterError> {
         let (own, inquiry) = (self.own(), self.inquiry(Epoch::FIRST, false)?);
-        let asked = self
-            .directory
-            .call_voter(own, url, HEARD_PATH, Some(&inquiry), LEADER_WAIT);
-        let heard: Vec<Evidence> = asked.await?;
-        for evidence in heard {
-            self.heard.send_if_modified(|answers| answers.add(evidence));
+        let asked =
+            self.directory
+                .call_voter(own, url, COLLECTED_PATH, Some(&inquiry), LEADER_WAIT);
+        let collected: Vec<Evidence> = asked.await?;
+        for evidence in collected {
+            self.collected
+                .send_if_modified(|answers| answers.add(evidence));
         }
         Ok(())
     }
@@ -128,7 +129,8 @@ impl Cluster {
             return Err(crate::failures::unavailable(text).into());
         }
         let (leads, position) = (evidence.leads, evidence.catalogue);
-        self.heard.send_if_modified(|answers| answers.add(evidence));
+        self.collected
+            .send_if_modified(|answers| answers.add(evidence));
         let mut seen = self.seen.lock();
         if !seen.get(&cell).is_some_and(|it| it.reached(&position)) {
             seen.insert(cell, position);

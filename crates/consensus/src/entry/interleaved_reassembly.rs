@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tidemark_engine::Spill;
 use tidemark_host::DiskPath;
 use tidemark_protocol::Term;
-use tidemark_protocol::transaction::{Arriving, TransactionError};
+use tidemark_protocol::transaction::{RecordAssembler, TransactionError};
 
 use super::chunk::Chunk;
 use super::command::{Command, CommandError};
@@ -73,7 +73,7 @@ struct Incomplete<P> {
 #[derive(Debug)]
 enum Record {
     OwnCommand(Command),
-    Arriving(Box<Arriving>),
+    RecordAssembler(Box<RecordAssembler>),
 }
 
 impl<P> InterleavedReassembly<P> {
@@ -142,14 +142,14 @@ impl<P> InterleavedReassembly<P> {
         };
         let record = match record {
             Record::OwnCommand(command) if is_complete => return Ok(Reassembled::Command(command)),
-            Record::Arriving(arriving) if is_complete => {
+            Record::RecordAssembler(arriving) if is_complete => {
                 let completed = self.disk.run(move || complete(*arriving, &chunk)).await?;
                 return completed.map(Reassembled::Command);
             }
             Record::OwnCommand(command) => Record::OwnCommand(command),
-            Record::Arriving(mut arriving) => {
+            Record::RecordAssembler(mut arriving) => {
                 let add = move || arriving.push(&chunk.data.on_heap()).map(|()| arriving);
-                Record::Arriving(self.disk.run(add).await??)
+                Record::RecordAssembler(self.disk.run(add).await??)
             }
         };
         self.open = Some(Incomplete {
@@ -167,7 +167,7 @@ impl<P> InterleavedReassembly<P> {
             None => {
                 let directory = self.directory.clone();
                 let file = self.disk.run(move || Spill::new(&directory)).await??;
-                Record::Arriving(Box::new(Arriving::new(Box::new(file))))
+                Record::RecordAssembler(Box::new(RecordAssembler::new(Box::new(file))))
             }
         };
         Ok(Incomplete {
@@ -179,7 +179,7 @@ impl<P> InterleavedReassembly<P> {
     }
 }
 
-fn complete(mut arriving: Arriving, last: &Chunk) -> io::Result<Command> {
+fn complete(mut arriving: RecordAssembler, last: &Chunk) -> io::Result<Command> {
     arriving.push(&last.data.on_heap())?;
     let transaction = arriving.finish();
     let transaction = transaction.map_err(|error: TransactionError| {

@@ -27,7 +27,7 @@ pub(crate) struct Contents {
     cached_bytes: Reservation,
     cache_misses: u64,
     /// The full segments, oldest first.
-    closed: VecDeque<Closed>,
+    closed: VecDeque<ClosedSegment>,
     /// Offset at which the open segment begins.
     open: u64,
     /// Offset after the last record.
@@ -70,7 +70,7 @@ struct Slot {
 }
 
 /// A full segment.
-struct Closed {
+struct ClosedSegment {
     begins: u64,
     ends: u64,
     /// The log's last entry when this segment was closed.
@@ -219,7 +219,7 @@ impl Contents {
     }
 
     fn drop_purged_segments(&mut self) {
-        let is_purged = |segment: &Closed| segment.last <= self.state.purged;
+        let is_purged = |segment: &ClosedSegment| segment.last <= self.state.purged;
         while let Some(segment) = self.closed.front().filter(|segment| is_purged(segment)) {
             self.changes.purged.push(segment.begins);
             self.dropped_at = self.end;
@@ -230,7 +230,7 @@ impl Contents {
     fn close_segment(&mut self) {
         self.encoder = Encoder::default();
         self.whole.open = self.whole.end;
-        self.closed.push_back(Closed {
+        self.closed.push_back(ClosedSegment {
             begins: std::mem::replace(&mut self.open, self.end),
             ends: self.end,
             last: self.state.last,
@@ -276,7 +276,7 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         let (purged, last) = (index(self.state.purged), index(self.state.last));
         while index(self.entries.back().map(|slot| slot.id)) > last {
             self.entries.pop_back();
-            self.forget(VecDeque::pop_back);
+            self.evict(VecDeque::pop_back);
         }
         while self
             .entries
@@ -286,12 +286,12 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
             self.entries.pop_front();
         }
         while self.cached.len() > self.entries.len() {
-            self.forget(VecDeque::pop_front);
+            self.evict(VecDeque::pop_front);
         }
         Ok(())
     }
 
-    fn forget(&mut self, pop: fn(&mut VecDeque<StoredPayload>) -> Option<StoredPayload>) {
+    fn evict(&mut self, pop: fn(&mut VecDeque<StoredPayload>) -> Option<StoredPayload>) {
         let bytes = pop(&mut self.cached).map_or(0, |payload| memory_of(&payload));
         self.cached_bytes.shrink(bytes);
     }
@@ -312,7 +312,7 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
             && (self.cached_bytes.amount() > self.options.cache.size()
                 || self.cached.len() as u64 > self.options.cache_entries)
         {
-            self.forget(VecDeque::pop_front);
+            self.evict(VecDeque::pop_front);
         }
     }
 

@@ -24,7 +24,7 @@ use tidemark_host::{DiskFile, DiskPath, Mode};
 
 use super::contents::{Changes, Step};
 use super::record::{LogState, Record, Salt};
-use super::synced::Synced;
+use super::synced::SyncedFile;
 use super::{disposal, segment};
 
 /// The most purged segments that are kept for reuse: as many as one compaction frees by default.
@@ -40,19 +40,19 @@ const LARGE_BYTES: usize = 64 << 10;
 
 pub(crate) struct Files {
     directory: DiskPath,
-    open: Open,
+    open: OpenSegment,
     /// Encoded records that come after those in the file.
     buffer: Vec<u8>,
     spares: Vec<DiskPath>,
     /// Segments that begin before this offset may hold data to be erased, so their files are not reused.
     erased_before: u64,
-    synced: Synced,
+    synced: SyncedFile,
     /// Keeps other processes out of the directory.
     _lock: DiskFile,
 }
 
 /// The last segment.
-struct Open {
+struct OpenSegment {
     file: DiskFile,
     /// The segment's offset in the log.
     begins: u64,
@@ -76,7 +76,7 @@ impl Files {
         let length = file.size()?;
         Ok(Self {
             directory: directory.to_owned(),
-            open: Open {
+            open: OpenSegment {
                 file,
                 begins,
                 salt,
@@ -86,7 +86,7 @@ impl Files {
             buffer: Vec::new(),
             spares: Vec::new(),
             erased_before: 0,
-            synced: Synced::begin(directory, begins + length)?,
+            synced: SyncedFile::begin(directory, begins + length)?,
             _lock: lock,
         })
     }
@@ -164,7 +164,7 @@ impl Files {
             }
             None => (path.create_new()?, Salt::default()),
         };
-        self.open = Open {
+        self.open = OpenSegment {
             length: file.size()?,
             file,
             begins,

@@ -17,11 +17,11 @@ pub(crate) struct FlushStats {
     pub(crate) entries: Histogram,
     /// How long a flush took, in seconds: 50 us to 1.6 s.
     pub(crate) seconds: Histogram,
-    counted: Arc<Mutex<Counted>>,
+    counted: Arc<Mutex<Counters>>,
 }
 
 #[derive(Debug, Default)]
-struct Counted {
+struct Counters {
     count: u64,
     bytes: u64,
     recent: VecDeque<Duration>,
@@ -58,7 +58,7 @@ impl FlushStats {
     }
 
     pub(crate) fn totals(&self) -> Totals {
-        let Counted { count, bytes, .. } = *self.counted.lock();
+        let Counters { count, bytes, .. } = *self.counted.lock();
         Totals { count, bytes }
     }
 

@@ -11,7 +11,7 @@ use super::cursor::Cursor;
 use super::files::Files;
 use super::options::LogOptions;
 use super::record::{LogState, Record, Salt};
-use super::synced::Synced;
+use super::synced::SyncedFile;
 use super::{segment, tail};
 use crate::codec::{LogIdentity, damaged};
 
@@ -22,7 +22,7 @@ pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
     let directory = &options.directory;
     create_directory(directory)?;
     let lock = lock(directory)?;
-    let known = tail::Known {
+    let known = tail::LogEvidence {
         synced: synced_before(directory)?,
         is_used: options.is_used,
     };
@@ -73,7 +73,7 @@ fn remove_spares(directory: &DiskPath) -> io::Result<()> {
 
 /// Returns how far the log was synced before this start, if that is known.
 fn synced_before(path: &DiskPath) -> io::Result<Option<u64>> {
-    match Synced::read(path) {
+    match SyncedFile::read(path) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             let log = path.display();
             tracing::warn!(%log, %error, "the file beside the log does not tell how far it was synced");

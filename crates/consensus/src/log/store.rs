@@ -50,7 +50,7 @@ const UNFLUSHED_BYTES_MAX: u64 = 512 << 20;
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
     /// Closes the log when the last clone is dropped, on whichever thread that happens.
-    owner: Arc<Owner>,
+    owner: Arc<CloseOnDrop>,
     /// Each clone has its own read position in the files.
     cursor: Cursor,
 }
@@ -65,14 +65,14 @@ impl Clone for LogStore {
     }
 }
 
-struct Owner(Arc<Shared>);
+struct CloseOnDrop(Arc<Shared>);
 
 struct Shared {
     /// Locked during a flush, and before `state`. `None` once the log is closed, or has failed.
     files: Mutex<Option<Files>>,
     state: Mutex<State>,
     /// Wakes the log's thread when a flush is requested, and when the log is closed.
-    wanted: Condvar,
+    flush_due: Condvar,
     /// Notified when a flush has ended, and when the log is closed.
     flushed: Notify,
     /// Bytes that are not flushed yet. Proposals read this without a lock.
@@ -137,7 +137,7 @@ impl LogStore {
                 waiting: Waiters::default(),
                 flushing: FlushState::default(),
             }),
-            wanted: Condvar::new(),
+            flush_due: Condvar::new(),
             flushed: Notify::new(),
             unflushed_bytes: AtomicU64::new(0),
             flushes: FlushStats::default(),
@@ -147,7 +147,7 @@ impl LogStore {
         });
         let store = Self {
             cursor: Cursor::default(),
-            owner: Arc::new(Owner(Arc::clone(&shared))),
+            owner: Arc::new(CloseOnDrop(Arc::clone(&shared))),
             shared,
         };
         store.shared.start_thread().map_err(failed)?;
@@ -331,7 +331,7 @@ impl LogStore {
     }
 
     /// Waits while more than `bytes_max` are unflushed. It fails if they will never be flushed.
-    async fn room(&self, bytes_max: u64) -> io::Result<()> {
+    async fn wait_for_room(&self, bytes_max: u64) -> io::Result<()> {
         while self.unflushed_bytes() > bytes_max {
             let flushed = self.shared.flushed.notified();
             self.shared.check()?;
@@ -353,7 +353,7 @@ impl LogStore {
             let mut state = shared.lock_open()?;
             let State { log, waiting, .. } = &mut *state;
             write(log, waiting)?;
-            shared.want_flush(state);
+            shared.request_flush(state);
             Ok(())
         });
         written.inspect_err(|error| shared.failure.set(action, error))
@@ -393,7 +393,7 @@ impl Shared {
     }
 }
 
-impl Drop for Owner {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -509,7 +509,7 @@ impl RaftLogStorage<Cell> for LogStore {
         I::IntoIter: OptionalSend,
     {
         fail::fail_point!("log::before_append");
-        self.room(UNFLUSHED_BYTES_MAX).await?;
+        self.wait_for_room(UNFLUSHED_BYTES_MAX).await?;
         self.write("append to the log", |log, waiting| {
             for CellEntry { log_id, payload } in entries {
                 log.write(Record::Entry((&log_id).into(), StoredPayload(payload)))?;

@@ -9,7 +9,7 @@
 
 use std::io;
 
-use tidemark_host::{DiskFile, DiskPath, Mode, if_there};
+use tidemark_host::{DiskFile, DiskPath, Mode, if_exists};
 
 use crate::codec::damaged;
 
@@ -22,13 +22,13 @@ const BYTES_1: usize = 28;
 
 /// The open file `log.synced`.
 #[derive(Debug)]
-pub(crate) struct Synced(DiskFile);
+pub(crate) struct SyncedFile(DiskFile);
 
-impl Synced {
+impl SyncedFile {
     /// Reads the offset from the file beside the log's directory, if it has one. A damaged file gives
     /// [`io::ErrorKind::InvalidData`].
     pub(crate) fn read(log: &DiskPath) -> io::Result<Option<u64>> {
-        if_there(path(log).read())?.map_or(Ok(None), |bytes| decode(&bytes))
+        if_exists(path(log).read())?.map_or(Ok(None), |bytes| decode(&bytes))
     }
 
     /// Opens the file, and records durably that the log is synced up to `end`.
@@ -93,14 +93,14 @@ mod tests {
     fn the_last_offset_is_read_and_damage_is_noticed() {
         let directory = TempDir::new().expect("temporary directory");
         let log = directory.path().join("log");
-        assert_eq!(Synced::read(&log).expect("no file"), None);
+        assert_eq!(SyncedFile::read(&log).expect("no file"), None);
         let version_1 = [&MAGIC_1[..], &[7; 20]].concat();
         std::fs::write(path(&log), version_1).expect("written");
-        assert_eq!(Synced::read(&log).expect("read"), None);
-        let synced = Synced::begin(&log, 9).expect("begun");
-        assert_eq!(Synced::read(&log).expect("read"), Some(9));
+        assert_eq!(SyncedFile::read(&log).expect("read"), None);
+        let synced = SyncedFile::begin(&log, 9).expect("begun");
+        assert_eq!(SyncedFile::read(&log).expect("read"), Some(9));
         synced.note(300);
-        assert_eq!(Synced::read(&log).expect("read"), Some(300));
+        assert_eq!(SyncedFile::read(&log).expect("read"), Some(300));
         let good = std::fs::read(path(&log)).expect("there");
         assert_eq!(good.len(), BYTES);
         for at in 0..BYTES {

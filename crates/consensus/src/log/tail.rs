@@ -38,7 +38,7 @@ const STEP_BYTES: usize = 1 << 20;
 
 /// Facts about the log that come from other files, used to distinguish a torn end from data loss.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct LogEvidence {
     /// The log was synced at least up to this offset, if that is known.
     pub(super) synced: Option<u64>,
     /// Whether another file shows that the log had entries.
@@ -47,7 +47,7 @@ pub(super) struct Known {
 
 /// Cuts off the torn end of the segments in `directory`, and makes the rest durable. Returns the bytes of the last segment, or none
 /// for a new log. Blocks.
-pub(super) fn settle(directory: &DiskPath, known: Known) -> io::Result<Vec<u8>> {
+pub(super) fn settle(directory: &DiskPath, known: LogEvidence) -> io::Result<Vec<u8>> {
     let mut last = Vec::new();
     let mut empty = Vec::new();
     for (begins, segment) in segment::list(directory)?.into_iter().rev() {
@@ -144,7 +144,7 @@ mod tests {
         for (name, content) in &files {
             std::fs::write(directory.path().join(name), content).expect("written");
         }
-        settle(directory.path(), Known::default()).expect("settled");
+        settle(directory.path(), LogEvidence::default()).expect("settled");
         for (name, content) in files {
             let found = std::fs::read(directory.path().join(&name)).expect("still there");
             assert!(found == content, "{name} changed");
@@ -181,7 +181,7 @@ mod tests {
         for (begins, bytes) in segments {
             std::fs::write(path(*begins), bytes).expect("written");
         }
-        let known = Known { synced, is_used };
+        let known = LogEvidence { synced, is_used };
         let result = settle(directory.path(), known).map_err(|error| error.to_string());
         let left = segments.iter().map(|(begins, bytes)| {
             let left = std::fs::read(path(*begins)).unwrap_or_default();
@@ -265,6 +265,6 @@ mod tests {
         assert!(settled(&[], Some(9), false).is_err());
         assert!(settled(&[(0, &[])], None, true).is_err());
         let directory = TempDir::new().expect("temporary directory");
-        assert!(settle(&directory.path().join("absent"), Known::default()).is_err());
+        assert!(settle(&directory.path().join("absent"), LogEvidence::default()).is_err());
     }
 }

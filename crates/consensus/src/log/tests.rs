@@ -163,7 +163,7 @@ fn without_the_synced_offset_old_bytes_are_still_told_from_a_damaged_record() {
     let mut bytes = std::fs::read(&last).unwrap();
     bytes[usize::try_from(log.files.end() - begins).unwrap() - 100] ^= 1;
     std::fs::write(last, bytes).unwrap();
-    let refused = tail::settle(&directory, tail::Known::default()).unwrap_err();
+    let refused = tail::settle(&directory, tail::LogEvidence::default()).unwrap_err();
     assert!(refused.to_string().contains("nothing tells"), "{refused}");
 }
 
@@ -288,7 +288,7 @@ fn the_golden_segment_of_version_2_is_read_and_written_the_same() {
     assert!(written == std::fs::read(golden).unwrap());
 
     let scratch = TempDir::new().unwrap();
-    synced::Synced::begin(&scratch.path().join("log"), 5000).unwrap();
+    synced::SyncedFile::begin(&scratch.path().join("log"), 5000).unwrap();
     let synced = std::fs::read(scratch.path().join("log.synced")).unwrap();
     let mut log = Log::on(&Disk::from([
         (segment::path(&DiskPath::system("log"), 5000), written),
@@ -449,7 +449,7 @@ fn a_start_rewrites_exactly_what_is_not_known_to_be_synced() {
         (Some(7), all),
         (None, all),
     ] {
-        let known = tail::Known {
+        let known = tail::LogEvidence {
             synced,
             is_used: true,
         };

@@ -188,7 +188,7 @@ fn new_voters(
 /// when consensus stops.
 pub(crate) async fn finish_changes(consensus: Weak<DynInner>, mut server: ServerReceiver) {
     loop {
-        if half_way(&server.borrow_watched()) {
+        if is_joint_leader(&server.borrow_watched()) {
             let Some(inner) = consensus.upgrade().map(SharedInner) else {
                 return;
             };
@@ -204,7 +204,7 @@ pub(crate) async fn finish_changes(consensus: Weak<DynInner>, mut server: Server
 type ServerReceiver = openraft::alias::WatchReceiverOf<Cell, RaftServerMetrics<Cell>>;
 
 /// Whether this node leads and the committed membership is a joint one.
-fn half_way(server: &RaftServerMetrics<Cell>) -> bool {
+fn is_joint_leader(server: &RaftServerMetrics<Cell>) -> bool {
     let membership = &server.membership_config;
     server.state == ServerState::Leader
         && membership.membership().get_joint_config().len() > 1
@@ -215,7 +215,7 @@ impl Consensus {
     async fn finish_change(&self) {
         let _changing = self.inner.changing.lock().await;
         let server = self.inner.server.borrow_watched().clone();
-        if !half_way(&server) {
+        if !is_joint_leader(&server) {
             return;
         }
         let configs = server.membership_config.membership().get_joint_config();

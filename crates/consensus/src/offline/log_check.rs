@@ -20,7 +20,7 @@ use tidemark_protocol::NodeId;
 
 use crate::codec::StoredLogId;
 use crate::delta::Decoder;
-use crate::log::synced::Synced;
+use crate::log::synced::SyncedFile;
 use crate::log::{LogState, Record, Salt, segment, synced};
 use crate::state_machine::applied::Applied;
 use crate::types::Membership;
@@ -250,7 +250,7 @@ fn report_missing(
 
 /// Returns the offset in `log.synced`, if it has one.
 fn synced(log: &DiskPath, report: &mut LogReport) -> Option<u64> {
-    Synced::read(log).unwrap_or_else(|error| {
+    SyncedFile::read(log).unwrap_or_else(|error| {
         let path = synced::path(log);
         report.findings.push(finding_of(&path, &error));
         None

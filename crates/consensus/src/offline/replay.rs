@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use tidemark_engine::{Spill, genesis_position};
 use tidemark_host::{DiskPath, Threads, wait_on};
-use tidemark_protocol::transaction::{Arriving, TransactionHeader};
+use tidemark_protocol::transaction::{RecordAssembler, TransactionHeader};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Term, Transaction};
 
 use super::place::Place;
@@ -293,7 +293,7 @@ impl<'s> Chunks<'s> {
             Reassembled::Command(Command::Transaction(transaction)) => transaction,
             Reassembled::Complete(chunks) => {
                 let command = chunks.join().map_err(io::Error::other)?;
-                let mut spilled = Arriving::new(Box::new(Spill::new(self.scratch)?));
+                let mut spilled = RecordAssembler::new(Box::new(Spill::new(self.scratch)?));
                 spilled.push(&command.body().on_heap())?;
                 spilled.finish().map_err(io::Error::other)?
             }

@@ -25,7 +25,7 @@ use super::place::{Chains, Place};
 use crate::codec::StoredLogId;
 use crate::delta::{self, Decoder};
 use crate::entry::Proposal;
-use crate::log::synced::Synced;
+use crate::log::synced::SyncedFile;
 use crate::log::{ENTRY_FRAME_BYTES, LogState, Record, segment, synced};
 use crate::state_machine::applied::Applied;
 use crate::{Command, Manifest, ManifestFile};
@@ -83,7 +83,7 @@ impl SalvagedLog {
         log.read_manifest(directory);
         let folder = directory.join(LOG);
         let mark = synced::path(&folder);
-        let synced = mark.metadata().and_then(|_| Synced::read(&folder));
+        let synced = mark.metadata().and_then(|_| SyncedFile::read(&folder));
         let synced = log.or_damage(&mark, synced);
         log.lacks_synced = synced.is_none();
         let synced = synced.flatten();
@@ -235,7 +235,7 @@ impl SalvagedLog {
                     }
                 };
                 // Drop any entries from this index on: the record that truncated them may be damaged.
-                self.forget_from(id.index);
+                self.truncate_from(id.index);
                 let term = id.term;
                 self.entries.insert(id.index, Entry { term, kind, place });
                 // Earlier lost bytes now show as a gap in the log indexes.
@@ -243,12 +243,12 @@ impl SalvagedLog {
             }
             // A delta gets here only if it could not be decoded.
             Record::Delta(id, delta) => {
-                self.forget_from(id.index);
+                self.truncate_from(id.index);
                 self.hints
                     .insert(id.index, (delta.database(), delta.next()));
                 self.lost_bytes = 0;
             }
-            Record::Truncated(kept) => self.forget_from(kept.map_or(0, |kept| kept.index + 1)),
+            Record::Truncated(kept) => self.truncate_from(kept.map_or(0, |kept| kept.index + 1)),
             // This purge is from a snapshot install. Uncommitted entries up to it may conflict with the snapshot: drop them.
             Record::Purged(id)
                 if self
@@ -266,7 +266,7 @@ impl SalvagedLog {
         self.has_deltas |= self.state.has_deltas();
     }
 
-    fn forget_from(&mut self, index: u64) {
+    fn truncate_from(&mut self, index: u64) {
         self.entries.split_off(&index);
         self.hints.split_off(&index);
     }

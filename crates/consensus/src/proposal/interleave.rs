@@ -38,7 +38,7 @@ impl Consensus {
     /// Records that a member supports interleaved chunks, so the leader need not query it, even while it is down.
     pub fn note_supports_interleaving(&self, member: Incarnation) {
         self.inner
-            .kinds_read
+            .supported_kinds
             .lock()
             .insert((member, KIND_INTERLEAVED));
     }
@@ -81,7 +81,7 @@ impl Consensus {
         let membership = inner.metrics().membership_config;
         for (id, member) in membership.nodes() {
             inner
-                .reads_kind(NodeId(*id), member, KIND_INTERLEAVED)
+                .supports_kind(NodeId(*id), member, KIND_INTERLEAVED)
                 .await?;
         }
         Ok(())
@@ -166,8 +166,8 @@ impl Consensus {
         let chunks = chunks.clone();
         if let Ok(chunk) = self.inner.disk.run(move || chunks.chunk(index)).await {
             // The receiver may be gone.
-            let tell = |outcome| drop(done.send(outcome));
-            self.propose_entry(term, Proposal::Interleaved(chunk), tell);
+            let callback = |outcome| drop(done.send(outcome));
+            self.propose_entry(term, Proposal::Interleaved(chunk), callback);
         }
         outcome
     }

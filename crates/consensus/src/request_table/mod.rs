@@ -39,7 +39,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidemark_engine::Finding;
 use tidemark_host::budget::{Budget, Holder, Reservation};
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::{LocalId, Position, RequestId, Transaction};
 
 pub use self::after_recovery::RestoredRequests;
@@ -142,7 +142,7 @@ struct Memory {
     answers: Reservation,
     requests: Reservation,
     /// The memory that is always allowed. It is charged to the pool of open databases, which close if they use too much.
-    unasked: Reservation,
+    baseline: Reservation,
     spill: Spill,
     /// After a failed spill, the request number at which to retry.
     spill_again_at: usize,
@@ -170,7 +170,7 @@ impl RequestTable {
             memory: Some(Memory {
                 answers: Reservation::empty(budget.kept_answer_bytes.clone(), holder),
                 requests: Reservation::empty(budget.request_id_bytes.clone(), holder),
-                unasked: Reservation::empty(budget.open_database_bytes.clone(), holder),
+                baseline: Reservation::empty(budget.open_database_bytes.clone(), holder),
                 spill: Spill::new(
                     directory.clone(),
                     budget.file_handles.databases.clone(),
@@ -183,12 +183,14 @@ impl RequestTable {
     }
 
     fn load_into(empty: impl Fn() -> Self, directory: &DiskPath) -> io::Result<Self> {
-        let Some(file) = if_there(directory.join(FILE).open())? else {
+        let Some(file) = if_exists(directory.join(FILE).open())? else {
             return Ok(empty());
         };
         match empty().read(BufReader::new(file)) {
             // A copy that is marked as damaged is fetched with its table before it answers anything.
-            Err(error) if is_damage(&error) && tidemark_engine::is_marked(directory) => Ok(empty()),
+            Err(error) if is_damage(&error) && tidemark_engine::is_marked_damaged(directory) => {
+                Ok(empty())
+            }
             Err(error) if is_damage(&error) => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
@@ -286,10 +288,10 @@ impl RequestTable {
         }
         self.insert(request, outcome);
         while self.answers_bytes > ANSWERS_BYTES_MAX {
-            self.forget_oldest_answer();
+            self.evict_oldest_answer();
         }
         while self.order.len() > COUNT_MAX || self.age_ms > AGE_MAX_MS {
-            self.forget_oldest();
+            self.evict_oldest();
         }
         while self.spilled.front().is_some_and(|part| {
             self.order.numbers().end - part.numbers.end >= COUNT_MAX
@@ -317,9 +319,9 @@ impl RequestTable {
         self.order.push_back((request, outcome));
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         if self.answered_from == self.order.numbers().start {
-            self.forget_oldest_answer();
+            self.evict_oldest_answer();
         }
         let (request, outcome) = self.order.pop_front().expect("over a bound, so not empty");
         self.numbers.remove(&request);
@@ -328,7 +330,7 @@ impl RequestTable {
         }
     }
 
-    fn forget_oldest_answer(&mut self) {
+    fn evict_oldest_answer(&mut self) {
         let (_, outcome) = &mut self.order[self.answered_from];
         self.answers_bytes -= outcome.answer.take().map_or(0, |answer| answer.len());
         self.answered_from += 1;
@@ -342,7 +344,7 @@ impl RequestTable {
                 self.answers_bytes.saturating_sub(ANSWERS_BYTES_FREE),
             )
         {
-            self.forget_oldest_answer();
+            self.evict_oldest_answer();
         }
         // A larger table keeps more requests in memory, so that it has few spilled parts to search.
         let kept = (self.order.numbers().end - self.first_number()) / 32;
@@ -359,7 +361,7 @@ impl RequestTable {
         }
         if let Some(memory) = &mut self.memory {
             let ids = self.order.len().min(COUNT_FREE) * REQUEST_BYTES;
-            (memory.unasked).resize(ids + self.answers_bytes.min(ANSWERS_BYTES_FREE));
+            (memory.baseline).resize(ids + self.answers_bytes.min(ANSWERS_BYTES_FREE));
         }
     }
 
@@ -377,7 +379,7 @@ impl RequestTable {
         let mut part =
             written.inspect_err(|_| memory.spill_again_at = numbers.end + PART_COUNT_MAX)?;
         for _ in 0..count {
-            self.forget_oldest();
+            self.evict_oldest();
         }
         part.before_ms = self.elapsed_ms - self.age_ms;
         self.spilled.push_back(Arc::new(part));

@@ -100,7 +100,7 @@ where
                 && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX;
             let due = self.in_flight.front().map(|oldest| oldest.due);
             tokio::select! {
-                answer = answered(self.peer.channel.as_mut(), due) => return Some(match answer {
+                answer = next_response(self.peer.channel.as_mut(), due) => return Some(match answer {
                     Ok(answer) => self.acknowledge(&answer),
                     Err(reason) => Err(self.peer.unreachable(&reason).into()),
                 }),
@@ -118,7 +118,7 @@ where
 
     async fn send(&mut self, request: AppendEntriesRequest<Cell>) -> Result<(), Unreachable<Cell>> {
         let before = request.prev_log_id;
-        if !request.entries.is_empty() && self.peer.purge_mark.takes(before) {
+        if !request.entries.is_empty() && self.peer.purge_mark.cuts_off(before) {
             return Err(self
                 .peer
                 .unreachable(&"it is further behind than the log is kept for"));
@@ -185,7 +185,10 @@ where
 }
 
 /// Waits for the next response. Never resolves if no append is in flight.
-async fn answered(channel: Option<&mut Channel>, due: Option<Instant>) -> Result<Bytes, String> {
+async fn next_response(
+    channel: Option<&mut Channel>,
+    due: Option<Instant>,
+) -> Result<Bytes, String> {
     let (Some(channel), Some(due)) = (channel, due) else {
         return future::pending().await;
     };

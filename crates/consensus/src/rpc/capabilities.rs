@@ -29,12 +29,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 impl Consensus {
     /// Whether every member has reported support for [`Command::of_copy`](crate::Command::of_copy).
-    pub async fn all_read_copies(&self) -> bool {
+    pub async fn all_support_copies(&self) -> bool {
         let membership = self.inner.metrics().membership_config;
         for (id, member) in membership.nodes() {
             if self
                 .inner
-                .reads_kind(NodeId(*id), member, KIND_COPY)
+                .supports_kind(NodeId(*id), member, KIND_COPY)
                 .await
                 .is_err()
             {
@@ -47,23 +47,23 @@ impl Consensus {
 
 impl Inner {
     /// Fails unless the member supports payloads of this kind. A positive answer is cached, so the member may then be down.
-    pub(crate) async fn reads_kind(
+    pub(crate) async fn supports_kind(
         &self,
         node: NodeId,
         member: &Member,
         kind: u8,
     ) -> Result<(), TransportError> {
         let known = (member.incarnation, kind);
-        if node != self.node && !self.kinds_read.lock().contains(&known) {
-            check_reads(&*self.transport, node, member, kind).await?;
-            self.kinds_read.lock().insert(known);
+        if node != self.node && !self.supported_kinds.lock().contains(&known) {
+            check_support(&*self.transport, node, member, kind).await?;
+            self.supported_kinds.lock().insert(known);
         }
         Ok(())
     }
 }
 
 /// Sends a capabilities request, and fails unless the member supports payloads of this kind.
-async fn check_reads(
+async fn check_support(
     transport: &dyn Transport,
     node: NodeId,
     member: &Member,
@@ -97,7 +97,7 @@ pub(crate) async fn enable_deltas(
         // A joining node first sees old memberships. Wait for one that includes this node.
         let mut all_read = members.nodes().any(|(id, _)| *id == node.0);
         for (id, member) in members.nodes().filter(|(id, _)| **id != node.0) {
-            let asked = check_reads(&*transport, NodeId(*id), member, KIND_DELTA);
+            let asked = check_support(&*transport, NodeId(*id), member, KIND_DELTA);
             all_read = all_read && asked.await.is_ok();
         }
         if all_read {

@@ -96,7 +96,7 @@ impl Transport for HttpTransport {
         within: Duration,
     ) -> BoxFuture<'static, Result<Channel, TransportError>> {
         let (base_url, mut headers) = (self.base_url(node, member), Self::headers(node, member));
-        headers.extend(self.secret.shown());
+        headers.extend(self.secret.auth_header());
         let connector = Arc::clone(&self.connector);
         let lost = Arc::clone(&self.lost);
         let address = member.address.clone();

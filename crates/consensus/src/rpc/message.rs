@@ -224,7 +224,7 @@ impl Request {
 
     /// Decodes the next request of a connection. After an error the connection must end.
     pub(crate) fn decode_with(bytes: &[u8], decoder: &mut Decoder) -> io::Result<Self> {
-        let (kind, mut r) = opened(bytes)?;
+        let (kind, mut r) = check_header(bytes)?;
         let request = match kind {
             KIND_APPEND => {
                 let vote = get_vote(&mut r)?;
@@ -340,7 +340,7 @@ impl Response {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let (kind, mut r) = opened(bytes)?;
+        let (kind, mut r) = check_header(bytes)?;
         let answer = match kind {
             KIND_APPEND => Self::Append(match take::<1>(&mut r)? {
                 [APPENDED] => AppendResponse::Success,
@@ -443,7 +443,7 @@ fn with_crc(mut message: Vec<u8>) -> Bytes {
 }
 
 /// Checks the version and the CRC of a message, and returns its kind and content.
-fn opened(message: &[u8]) -> io::Result<(u8, &[u8])> {
+fn check_header(message: &[u8]) -> io::Result<(u8, &[u8])> {
     let mut r = message;
     let [version, kind] = take(&mut r)?;
     if version != VERSION {

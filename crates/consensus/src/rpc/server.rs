@@ -126,7 +126,7 @@ async fn appends(
                         tokio::select! {
                             () = append_socket::serve(consensus, socket) => {}
                             // The connection's secret is no longer accepted. The leader reconnects with the current one.
-                            () = admitted.expelled() => {}
+                            () = admitted.revoked() => {}
                         }
                     })
                 });

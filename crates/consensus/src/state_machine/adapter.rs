@@ -61,7 +61,7 @@ pub(crate) struct MachineAdapter {
     reassembly: Reassembly<SnapshotMeta>,
     /// The incomplete command in interleaved chunks, with the state before its first chunk.
     interleaved: InterleavedReassembly<SnapshotMeta>,
-    durable: Durable,
+    durable: AppliedFile,
     signals: Signals,
 }
 
@@ -101,7 +101,7 @@ impl Default for Persists {
 
 /// The file `applied`, which records the last persisted entry, and its cached content.
 #[derive(Clone)]
-struct Durable {
+struct AppliedFile {
     path: Arc<DiskPath>,
     disk: Disk,
     /// Held while the file is replaced: one snapshot may be built while the next is begun.
@@ -116,7 +116,7 @@ pub(crate) struct SnapshotBuilder {
     meta: SnapshotMeta,
     /// Taken by the first call of `build_snapshot`. Never locked, see [`MachineAdapter`].
     persisting: Mutex<Option<Persisting>>,
-    durable: Durable,
+    durable: AppliedFile,
     signals: Signals,
 }
 
@@ -149,7 +149,7 @@ impl MachineAdapter {
             installed: applied.last,
             reassembly: Reassembly::default(),
             interleaved: InterleavedReassembly::new(directory, disk.clone(), own_command),
-            durable: Durable {
+            durable: AppliedFile {
                 path: Arc::new(path),
                 disk,
                 replacing: Arc::default(),
@@ -278,7 +278,7 @@ impl Batch {
     }
 }
 
-impl Durable {
+impl AppliedFile {
     fn get(&self) -> Applied {
         self.current.lock().clone()
     }

@@ -7,7 +7,7 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 
 use crate::codec::{
     damaged, get_log_id, get_membership, no_flags, put_log_id, put_membership, take,
@@ -37,7 +37,7 @@ pub(crate) struct Applied {
 impl Applied {
     /// Reads the file. If it is missing, returns the state of a new node.
     pub(crate) fn read(path: &DiskPath) -> io::Result<Self> {
-        if_there(path.read())?.map_or_else(|| Ok(Self::default()), |bytes| Self::decode(&bytes))
+        if_exists(path.read())?.map_or_else(|| Ok(Self::default()), |bytes| Self::decode(&bytes))
     }
 
     /// Replaces the file; it is durable when this returns.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::transaction::{get_position, put_position};
 use tidemark_protocol::{LocalId, Position};
 
@@ -53,11 +53,11 @@ pub struct ManifestError {
 pub struct ManifestFile {
     path: DiskPath,
     /// The lock is held while the file is replaced.
-    saved: Arc<Mutex<Saved>>,
+    saved: Arc<Mutex<FileState>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Saved {
+struct FileState {
     index: Option<LogIndex>,
     /// Whether the file has version 3, which programs without support for cells refuse.
     needs_cells: bool,
@@ -68,7 +68,7 @@ impl ManifestFile {
     pub fn load(directory: &DiskPath) -> io::Result<(Self, Manifest)> {
         let path = directory.join(FILE);
         let (bytes, manifest) = read(&path)?;
-        let saved = Arc::new(Mutex::new(Saved {
+        let saved = Arc::new(Mutex::new(FileState {
             index: manifest.index,
             needs_cells: bytes.starts_with(MAGIC_WITH_CELLS),
         }));
@@ -98,7 +98,7 @@ impl ManifestFile {
 }
 
 fn read(path: &DiskPath) -> io::Result<(Vec<u8>, Manifest)> {
-    let bytes = if_there(path.read())?.unwrap_or_else(|| Manifest::default().encode());
+    let bytes = if_exists(path.read())?.unwrap_or_else(|| Manifest::default().encode());
     let manifest = Manifest::decode(&bytes).map_err(|error| {
         let text = format!("{}: {error}", path.display());
         io::Error::new(io::ErrorKind::InvalidData, text)

@@ -16,7 +16,7 @@ use tidemark_protocol::{Incarnation, NodeId, PAGE_SIZE, Term};
 use super::harness::*;
 use crate::failure::Failure;
 use crate::log::store::LogStore;
-use crate::log::synced::Synced;
+use crate::log::synced::SyncedFile;
 use crate::log::{LogOptions, segment};
 use crate::offline::log_check::check_log;
 use crate::state_machine::adapter::MachineAdapter;
@@ -306,7 +306,7 @@ async fn a_segment_that_was_begun_behind_one_that_is_torn_is_unfinished() {
         std::fs::write(&last, &bytes[..bytes.len() - 5]).unwrap();
         std::fs::write(&next, begun).unwrap();
         if synced {
-            drop(Synced::begin(&log, begins + vote as u64).unwrap());
+            drop(SyncedFile::begin(&log, begins + vote as u64).unwrap());
         } else {
             std::fs::remove_file(home.path().join("log.synced")).unwrap();
         }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use anyhow::{Context as _, bail};
 
-use super::survey::Survey;
+use super::column_stats::ColumnStats;
 use crate::options::RowOptions;
 use crate::script::Script;
 use crate::table::{Column, Table, tidy_name};
@@ -12,7 +12,7 @@ use crate::table::{Column, Table, tidy_name};
 /// Returns the column for each name, or `None` where the cells are left out. Missing and repeated names are made up.
 pub(super) fn columns(
     names: &[&str],
-    surveys: &[Survey],
+    surveys: &[ColumnStats],
     known: Option<&Table>,
     options: &RowOptions,
     script: &mut Script,

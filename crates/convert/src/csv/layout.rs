@@ -7,11 +7,11 @@ use std::cmp::Reverse;
 use anyhow::bail;
 
 use super::rows::{Cell, Dialect, QuoteError, Row, Rows};
-use super::{drawn, quotes};
+use super::{quotes, text_tables};
+use crate::excerpt;
 use crate::options::RowOptions;
 use crate::row_writer::{looks_like_a_table, needs_quotes};
 use crate::script::Script;
-use crate::shown;
 use crate::table::Table;
 
 /// The delimiters that are detected. Of two that fit equally well the first wins, since it is rarer inside cells.
@@ -54,10 +54,10 @@ impl<'t> Layout<'t> {
             body.skip_to(line);
             script.note(format!(
                 "the header is on line {line}; the lines above it are left out, from \"{}\" on (--header-line)",
-                shown(sample.rows[0].raw)
+                excerpt(sample.rows[0].raw)
             ));
         }
-        let is_filler = |row: Row<'_>| row.is_blank() || is_rule(&row, sample.start.dialect);
+        let is_filler = |row: Row<'_>| row.is_blank() || is_separator(&row, sample.start.dialect);
         while body
             .clone()
             .next()
@@ -69,7 +69,7 @@ impl<'t> Layout<'t> {
         let is_one_column_export = body.line == 1 && is_one_column_export(&body);
         if !options.quotes && !options.no_quotes && !is_one_column_export {
             body.dialect.has_quotes =
-                !drawn::has_frame(text) && quotes::enclose_cells(&body, known, script)?;
+                !text_tables::has_frame(text) && quotes::enclose_cells(&body, known, script)?;
         }
         let Some(first) = body.clone().next().transpose()? else {
             return Ok(None);
@@ -103,13 +103,13 @@ impl<'t> Layout<'t> {
                     "line {} says {}, but the table has more lines, so a cell may span several: write the file with \
                      `psql --csv`, or read each line as a row with --last-line {}",
                     footer.line,
-                    shown(footer.raw),
+                    excerpt(footer.raw),
                     layout.last_line
                 );
             }
             script.note(format!(
                 "the footer is left out, from \"{}\" on line {} on (--last-line)",
-                shown(footer.raw),
+                excerpt(footer.raw),
                 footer.line
             ));
         }
@@ -124,7 +124,8 @@ impl<'t> Layout<'t> {
     pub(super) fn rows(&self) -> impl Iterator<Item = Result<Row<'t>, QuoteError>> {
         let mut rows = self.body.clone();
         let is_drawn = |row: &Row<'_>| {
-            is_rule(row, self.body.dialect) && (row.cells.len() == 1 || row.line == self.body.line)
+            is_separator(row, self.body.dialect)
+                && (row.cells.len() == 1 || row.line == self.body.line)
         };
         std::iter::from_fn(move || (rows.line <= self.last_line).then(|| rows.next())?)
             .filter(move |row| !row.as_ref().is_ok_and(is_drawn))
@@ -158,7 +159,7 @@ impl<'t> Layout<'t> {
         let rest = rest.filter(|row| !row.as_ref().is_some_and(Row::is_blank));
         let rest: Vec<_> = rest.take(FOOTER_ROWS_MAX + 1).collect::<Option<_>>()?;
         let is_remark = |row: &Row<'_>| {
-            has_gap && !row.cells[0].is_figure() || row.raw == "```" || row_count(row).is_some()
+            has_gap && !row.cells[0].looks_numeric() || row.raw == "```" || row_count(row).is_some()
         };
         let is_footer =
             rest.len() <= FOOTER_ROWS_MAX && rest.iter().all(|row| is_short(row) && is_remark(row));
@@ -342,7 +343,9 @@ impl<'t> Sample<'t> {
     fn new(start: &Rows<'t>, delimiter: u8, known: Option<&Table>, options: &RowOptions) -> Self {
         let mut start = start.clone();
         start.dialect.delimiter = delimiter;
-        let rows = start.filled().filter(|row| !is_rule(row, start.dialect));
+        let rows = start
+            .filled()
+            .filter(|row| !is_separator(row, start.dialect));
         let rows = rows.take_while(|row| options.last_line.is_none_or(|last| row.line <= last));
         let rows: Vec<_> = rows.take(SAMPLE_ROWS).collect();
         let header = match options.no_header || options.header_line.is_some() {
@@ -442,11 +445,11 @@ fn header_below_title(rows: &[Row<'_>], delimiter: u8) -> Option<usize> {
     let filled = |row: &Row<'_>| row.cells.iter().filter(|cell| !cell.is_blank()).count();
     let title_cells = above.iter().map(filled).max()?;
     let is_year = |cell: &Cell<'_>| matches!(cell.text.parse(), Ok(1900..2100_u32));
-    let has_names = !header.cells[0].is_figure()
+    let has_names = !header.cells[0].looks_numeric()
         && header
             .cells
             .iter()
-            .all(|cell| !cell.is_figure() || is_year(cell));
+            .all(|cell| !cell.looks_numeric() || is_year(cell));
     let fitting = below.iter().filter(|row| row.cells.len() >= width).count();
     if !has_names || 2 * fitting < below.len() || below.iter().all(|row| filled(row) <= title_cells)
     {
@@ -455,13 +458,14 @@ fn header_below_title(rows: &[Row<'_>], delimiter: u8) -> Option<usize> {
     // Look for signs of a header: text above a column of numbers, a blank line before it, or narrow rows above it.
     let heads_figures = (0..width).any(|column| {
         let rows = below.iter().filter(|row| row.cells.len() >= width);
-        let figures = rows.filter(|row| row.cells[column].is_figure()).count();
-        !header.cells[column].is_figure() && 2 * figures > fitting
+        let figures = rows.filter(|row| row.cells[column].looks_numeric()).count();
+        !header.cells[column].looks_numeric() && 2 * figures > fitting
     });
     // Single words above are more likely the start of a one-column file whose later cells hold lists. With `|` one word is enough,
     // because our shell and our earlier exports do not quote that character.
-    let is_word =
-        |row: &Row<'_>| row.cells.len() == 1 && !row.raw.contains(' ') && !row.cells[0].is_figure();
+    let is_word = |row: &Row<'_>| {
+        row.cells.len() == 1 && !row.raw.contains(' ') && !row.cells[0].looks_numeric()
+    };
     let may_be_list =
         delimiter == b'|' && !header.raw.starts_with('|') || delimiter == b';' && above.len() > 1;
     if may_be_list && !heads_figures && above.iter().all(is_word) {
@@ -496,7 +500,7 @@ fn is_spaced(rows: &Rows<'_>) -> bool {
 }
 
 /// Whether this is a separator line in a table of psql, mysql or Markdown.
-fn is_rule(row: &Row<'_>, dialect: Dialect) -> bool {
+fn is_separator(row: &Row<'_>, dialect: Dialect) -> bool {
     dialect.delimiter == b'|'
         && row.raw.contains("---")
         && row.raw.bytes().all(|byte| b"-+|: ".contains(&byte))

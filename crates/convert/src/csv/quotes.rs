@@ -21,7 +21,7 @@ pub(super) fn enclose_cells(
         return Ok(true);
     }
     let has_tabs = rows.dialect.delimiter == b'\t';
-    if has_tabs && let Some(line) = first_typed_mark(rows, known) {
+    if has_tabs && let Some(line) = first_literal_quote(rows, known) {
         script.note(format!(
             "quotation marks are kept as text, as on line {line} (--quotes reads them as in CSV)"
         ));
@@ -35,7 +35,7 @@ pub(super) fn enclose_cells(
             "the quote opened on line {} encloses lines that look like rows",
             row.line
         );
-        if has_tabs && (row.cells.len() > 2 || row.cells.iter().any(Cell::is_figure)) {
+        if has_tabs && (row.cells.len() > 2 || row.cells.iter().any(Cell::looks_numeric)) {
             bail!("{doubt}: --no-quotes reads them as rows, and --quotes as one cell");
         }
         script.note(format!(
@@ -46,7 +46,7 @@ pub(super) fn enclose_cells(
 }
 
 /// If the file was written without quoting, returns the first line with a cell that begins with a quotation mark.
-fn first_typed_mark(rows: &Rows<'_>, known: Option<&Table>) -> Option<u64> {
+fn first_literal_quote(rows: &Rows<'_>, known: Option<&Table>) -> Option<u64> {
     let mut first = None;
     let (mut has_stray, mut has_needed, mut has_bare_text) = (false, false, false);
     let mut rest = rows.clone();
@@ -59,7 +59,7 @@ fn first_typed_mark(rows: &Rows<'_>, known: Option<&Table>) -> Option<u64> {
         for cell in &row.cells {
             if !cell.is_quoted {
                 has_stray |= cell.text.contains('"');
-                has_bare_text |= line > rows.line && !cell.is_blank() && !cell.is_figure();
+                has_bare_text |= line > rows.line && !cell.is_blank() && !cell.looks_numeric();
                 continue;
             }
             let spans_cells =
@@ -116,6 +116,8 @@ fn swallows_rows(row: &Row<'_>, dialect: Dialect) -> bool {
     lines.flatten().all(|line| {
         let mut pairs = row.cells.iter().zip(&line.cells);
         line.cells.len() == row.cells.len()
-            && pairs.all(|(cell, typed)| cell.is_quoted || cell.is_figure() == typed.is_figure())
+            && pairs.all(|(cell, typed)| {
+                cell.is_quoted || cell.looks_numeric() == typed.looks_numeric()
+            })
     })
 }

@@ -105,7 +105,7 @@ impl<'t> Rows<'t> {
         let end = self.rest.bytes().position(|byte| self.ends_cell(byte));
         let (typed, after) = self.rest.split_at(end.unwrap_or(self.rest.len()));
         if self.dialect.has_quotes
-            && let Some(inside) = self.behind_spaces(self.rest).strip_prefix('"')
+            && let Some(inside) = self.skip_spaces(self.rest).strip_prefix('"')
         {
             let is_indented = typed.starts_with(' ') && !self.dialect.is_spaced;
             // A cell such as `"Heroes" live` is not quoted: it merely begins with a quotation mark.
@@ -156,7 +156,7 @@ impl<'t> Rows<'t> {
             }
             end += 2;
         }
-        let (text, after) = (&inside[..end], self.behind_spaces(&inside[end + 1..]));
+        let (text, after) = (&inside[..end], self.skip_spaces(&inside[end + 1..]));
         if after
             .bytes()
             .next()
@@ -174,7 +174,7 @@ impl<'t> Rows<'t> {
         byte == self.dialect.delimiter || byte == b'\n' || byte == b'\r'
     }
 
-    fn behind_spaces(&self, text: &'t str) -> &'t str {
+    fn skip_spaces(&self, text: &'t str) -> &'t str {
         match self.dialect.delimiter {
             b' ' => text,
             _ => text.trim_start_matches(' '),
@@ -214,7 +214,7 @@ impl Cell<'_> {
     }
 
     /// Whether the cell looks like a number, an amount or a date, and so not like a column name.
-    pub(super) fn is_figure(&self) -> bool {
+    pub(super) fn looks_numeric(&self) -> bool {
         let text = self.text.trim_start_matches([' ', '-', '+', '$', '€', '£']);
         text.starts_with(|first: char| first.is_ascii_digit())
     }

@@ -4,10 +4,10 @@ use anyhow::bail;
 use tidemark_protocol::{ValueRef, dump};
 
 use super::rows::Cell;
+use crate::excerpt;
 use crate::number::{Number, infinity, with_point};
 use crate::options::RowOptions;
 use crate::script::text as quote;
-use crate::shown;
 use crate::table::{Affinity, Column};
 
 /// Whether the column is left out of the row's INSERT, so that it gets its default.
@@ -83,7 +83,7 @@ fn write_numeric(
     if is_for_numbers && text.contains(',') && with_point(text).is_some() {
         bail!(
             "\"{}\" is no number: is it a decimal comma? (--decimal-comma)",
-            shown(text)
+            excerpt(text)
         );
     }
     // PostgreSQL writes booleans as `t` and `f`.
@@ -94,12 +94,12 @@ fn write_numeric(
         _ if text.contains(|one: char| one.is_ascii_digit()) => {
             bail!(
                 "\"{}\" is no number: write it as in -1234.5, without units or thousands",
-                shown(text)
+                excerpt(text)
             )
         }
         _ => bail!(
             "\"{}\" is no number (--null reads a word as empty)",
-            shown(text)
+            excerpt(text)
         ),
     }
     Ok(())

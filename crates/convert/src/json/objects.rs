@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::shown;
+use crate::excerpt;
 
 /// How many levels of response envelopes are unwrapped. Cloudflare's API has the rows in `results` of each `result`.
 const ANSWERS_NESTED_MAX: usize = 2;
@@ -18,8 +18,8 @@ pub(super) struct Objects<'t> {
     /// A stack with the unread part of the text, and of each D1 response that is being unwrapped.
     open: Vec<Part<'t>>,
     /// Whether a D1 response object is unwrapped into its rows, instead of being one row.
-    opens_answers: bool,
-    pub(super) has_opened_answer: bool,
+    unwraps_d1: bool,
+    pub(super) has_unwrapped_d1: bool,
     /// The byte offset up to which lines have been counted.
     counted: usize,
     /// The line on which the last object begins.
@@ -42,12 +42,12 @@ impl<'t> Part<'t> {
 }
 
 impl<'t> Objects<'t> {
-    pub(super) fn new(text: &'t str, opens_answers: bool) -> Self {
+    pub(super) fn new(text: &'t str, unwraps_d1: bool) -> Self {
         Self {
             text,
             open: vec![Part::new(text)],
-            opens_answers,
-            has_opened_answer: false,
+            unwraps_d1,
+            has_unwrapped_d1: false,
             counted: 0,
             line: 1,
         }
@@ -75,7 +75,7 @@ impl<'t> Objects<'t> {
                 }
                 Some(more) => bail!(
                     "line {line}: \"{}\" behind the end of the list",
-                    shown(more.trim_end())
+                    excerpt(more.trim_end())
                 ),
                 None if !rest.is_empty() => {}
                 None if is_list => bail!("line {line}: the list has no end"),
@@ -88,11 +88,11 @@ impl<'t> Objects<'t> {
                 rest: &rest[objects.byte_offset()..],
                 is_list,
             });
-            let may_open = self.opens_answers && self.open.len() <= ANSWERS_NESTED_MAX;
+            let may_open = self.unwraps_d1 && self.open.len() <= ANSWERS_NESTED_MAX;
             let Some(rows) = object.rows_of_answer().filter(|_| may_open) else {
                 return Ok(Some(object));
             };
-            self.has_opened_answer = true;
+            self.has_unwrapped_d1 = true;
             self.open.push(Part::new(rows));
         }
         Ok(None)

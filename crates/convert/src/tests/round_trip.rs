@@ -131,7 +131,7 @@ fn random_tables_come_back_from_every_format() {
                 Json if count > 0 => "",
                 Csv | Tsv | Json | Jsonl => &columns,
             };
-            let copy = import(&format!("t.{}", format.ending()), table, &file);
+            let copy = import(&format!("t.{}", format.file_extension()), table, &file);
             let (mut copy, notes) =
                 copy.unwrap_or_else(|error| panic!("seed {seed}, {format:?}: {error:#}"));
             assert_eq!(
@@ -158,7 +158,7 @@ fn texts_in_numeric_columns_come_back() {
             let mut original = Database::new(&sql).unwrap();
             for format in [FileFormat::Csv, FileFormat::Tsv] {
                 let (file, _) = export(&mut original, format, false);
-                let copy = import(&format!("t.{}", format.ending()), &columns, &file);
+                let copy = import(&format!("t.{}", format.file_extension()), &columns, &file);
                 let (mut copy, notes) = copy.unwrap_or_else(|error| panic!("{sql} {error:#}"));
                 assert_eq!(copy.query(ALL), original.query(ALL), "{sql} {notes}");
             }
@@ -190,7 +190,7 @@ fn one_column_comes_back_exactly_without_its_table() {
         let mut original = Database::new(&sql).unwrap();
         let format = random.choice([FileFormat::Csv, FileFormat::Tsv]).unwrap();
         let (file, _) = export(&mut original, format, false);
-        let copy = import(&format!("t.{}", format.ending()), "", &file);
+        let copy = import(&format!("t.{}", format.file_extension()), "", &file);
         let (mut copy, notes) = copy.unwrap_or_else(|error| panic!("seed {seed}: {error:#}"));
         assert_eq!(copy.query(ALL), original.query(ALL), "seed {seed}: {notes}");
     }

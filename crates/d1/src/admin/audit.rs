@@ -19,7 +19,7 @@ const LIMIT_DEFAULT: u64 = 100;
 const LIMIT_MAX: u64 = 1000;
 
 #[derive(Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct AuditParams {
     since: Option<String>,
     until: Option<String>,
     database: Option<String>,
@@ -29,7 +29,7 @@ pub(crate) struct Asked {
 /// Lists what this node has done and refused, newest first. The request is never forwarded.
 pub(crate) async fn list(
     gateway: Shared,
-    asked: Result<Query<Asked>, QueryRejection>,
+    asked: Result<Query<AuditParams>, QueryRejection>,
     request: Request,
 ) -> Response {
     let (head, _) = request.into_parts();
@@ -47,7 +47,7 @@ pub(crate) async fn list(
     gateway.answer(caller, &head, work).await
 }
 
-impl Asked {
+impl AuditParams {
     fn filter(self, now_ms: u64) -> Result<AuditFilter, Failure> {
         let time =
             |name, text: Option<String>| text.map(|text| time_ms(name, &text, now_ms)).transpose();

@@ -62,7 +62,7 @@ pub(crate) async fn erase(gateway: Shared, path: NamePath, request: Request) -> 
             let erasure: Erasure = caller
                 .change(Operation::Erase(uuid, asked.branches), &options)
                 .await?;
-            forget_files(gateway, &erasure);
+            remove_files(gateway, &erasure);
             Ok(envelope::success(&erasure, None))
         };
         let home = gateway.route_to(caller, CellId::HOME);
@@ -84,7 +84,7 @@ pub(crate) async fn remains(gateway: Shared, request: Request) -> Response {
         if !erasure.is_erased {
             return Err(invalid_property("is_erased", "erase the database first"));
         }
-        forget_files(&gateway, &erasure);
+        remove_files(&gateway, &erasure);
         let mut remains: Remains = caller
             .ask(Operation::RemoveRemains(erasure), &options)
             .await?;
@@ -95,7 +95,7 @@ pub(crate) async fn remains(gateway: Shared, request: Request) -> Response {
 }
 
 /// Removes the uploads and the finished exports of erased databases. At other nodes they would last until their links expire.
-fn forget_files(gateway: &D1Gateway, erasure: &Erasure) {
+fn remove_files(gateway: &D1Gateway, erasure: &Erasure) {
     let links = &mut gateway.transfers.state.lock().links;
     erasure
         .erased

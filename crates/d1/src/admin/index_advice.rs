@@ -8,7 +8,7 @@ use tidemark_gateway::http::paths::{NamePath, check_database, variables};
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::statistics::is_cut;
 use tidemark_protocol::d1::invalid_property;
-use tidemark_protocol::index_advice::{IndexAdvice, IndexQuestion};
+use tidemark_protocol::index_advice::{IndexAdvice, IndexAdviceBody};
 use tidemark_protocol::{Failure, Operation};
 use tidemark_router::forwarder::Effect;
 
@@ -41,7 +41,7 @@ pub(crate) async fn suggest(gateway: Shared, path: NamePath, request: Request) -
 }
 
 fn parse(body: &[u8]) -> Result<String, Failure> {
-    let IndexQuestion { sql } = IndexQuestion::parse(body)?;
+    let IndexAdviceBody { sql } = IndexAdviceBody::parse(body)?;
     if sql.len() > SQL_BYTES_MAX {
         let reason = format!("has {} bytes; send at most {SQL_BYTES_MAX}", sql.len());
         return Err(invalid_property("sql", reason));

@@ -25,7 +25,7 @@ const LIMIT_DEFAULT: u64 = 20;
 const LIMIT_MAX: u64 = 1000;
 
 #[derive(Deserialize)]
-struct Asked {
+struct LoadParams {
     seconds: Option<String>,
     #[serde(default)]
     order: LoadOrder,
@@ -38,7 +38,7 @@ pub(crate) async fn measure(gateway: Shared, request: Request) -> Response {
     let caller = &gateway.caller(Route::Analytics, &head);
     let work = async {
         caller.check_everywhere(Right::Administer)?;
-        let asked: Asked = parse_query(head.uri.query().unwrap_or_default())?;
+        let asked: LoadParams = parse_query(head.uri.query().unwrap_or_default())?;
         let seconds = number(
             "seconds",
             asked.seconds.as_deref(),

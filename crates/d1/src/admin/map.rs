@@ -30,26 +30,26 @@ const CLIENT_NODES_MAX: usize = 64;
 
 /// The newest maps of the other cells.
 #[derive(Default)]
-pub(crate) struct CellMaps(Mutex<BTreeMap<CellId, watch::Sender<Part>>>);
+pub(crate) struct CellMaps(Mutex<BTreeMap<CellId, watch::Sender<CachedMap>>>);
 
 /// One cell's cached map, and the state of its fetch.
 #[derive(Clone, Default)]
-struct Part {
+struct CachedMap {
     map: Option<ClusterMap>,
     /// When the last fetch ended.
     ended: Option<Instant>,
     has_failed: bool,
-    is_asking: bool,
+    is_fetching: bool,
 }
 
-impl Part {
+impl CachedMap {
     fn is_older_than(&self, age: Duration) -> bool {
         self.ended.is_none_or(|ended| ended.elapsed() >= age)
     }
 
     /// Whether a request need not wait: no fetch is in flight, or the last one failed recently.
     fn is_settled(&self) -> bool {
-        !self.is_asking || (self.has_failed && !self.is_older_than(AWAY_AFTER))
+        !self.is_fetching || (self.has_failed && !self.is_older_than(AWAY_AFTER))
     }
 }
 
@@ -78,7 +78,7 @@ impl CellMaps {
             let (known, away) = match part {
                 None => (std::mem::take(&mut map.nodes), !map.complete),
                 Some(mut part) => {
-                    let _ = wait.timeout(part.wait_for(Part::is_settled)).await;
+                    let _ = wait.timeout(part.wait_for(CachedMap::is_settled)).await;
                     let part = part.borrow().clone();
                     let away = part.has_failed || part.is_older_than(AWAY_AFTER);
                     commits += part.map.as_ref().map_or(0, |map| map.commits);
@@ -94,31 +94,35 @@ impl CellMaps {
                 backup: cell.backup,
             });
         }
-        map.nodes = each_once(nodes);
+        map.nodes = merge_by_id(nodes);
         commits
     }
 
     /// Starts to fetch a cell's map, if the cached one is stale and no fetch is in flight.
-    fn refresh<F>(&self, cell: CellId, ask: impl Fn(CellId, Deadline) -> F) -> watch::Receiver<Part>
+    fn refresh<F>(
+        &self,
+        cell: CellId,
+        ask: impl Fn(CellId, Deadline) -> F,
+    ) -> watch::Receiver<CachedMap>
     where
         F: Future<Output = Result<ClusterMap, Failure>> + Send + 'static,
     {
         let part = self.0.lock().entry(cell).or_default().clone();
         let watched = part.subscribe();
-        let begin = |part: &mut Part| {
-            part.is_older_than(FRESH_FOR) && !std::mem::replace(&mut part.is_asking, true)
+        let begin = |part: &mut CachedMap| {
+            part.is_older_than(FRESH_FOR) && !std::mem::replace(&mut part.is_fetching, true)
         };
         if part.send_if_modified(begin) {
-            let question = ask(cell, Deadline::after(ANSWER_WAIT));
+            let fetch = ask(cell, Deadline::after(ANSWER_WAIT));
             // The task ends within `ANSWER_WAIT`.
             tokio::spawn(async move {
-                let answer = question.await;
+                let answer = fetch.await;
                 part.send_modify(|part| {
-                    *part = Part {
+                    *part = CachedMap {
                         has_failed: answer.is_err(),
                         map: answer.ok().or(part.map.take()),
                         ended: Some(Instant::now()),
-                        is_asking: false,
+                        is_fetching: false,
                     };
                 });
             });
@@ -131,7 +135,7 @@ impl CellMaps {
 /// still serve other cells' databases.
 fn nodes_of(cell: &CellEntry, mut nodes: Vec<ClusterNode>, away: bool) -> Vec<ClusterNode> {
     if away {
-        nodes.extend(cell.voters.iter().map(unheard));
+        nodes.extend(cell.voters.iter().map(offline_node));
     }
     for node in &mut nodes {
         node.cells = vec![cell.id];
@@ -142,7 +146,7 @@ fn nodes_of(cell: &CellEntry, mut nodes: Vec<ClusterNode>, away: bool) -> Vec<Cl
     nodes
 }
 
-fn unheard(voter: &CellVoter) -> ClusterNode {
+fn offline_node(voter: &CellVoter) -> ClusterNode {
     ClusterNode {
         node: voter.node,
         role: Role::Primary,
@@ -158,7 +162,7 @@ fn unheard(voter: &CellVoter) -> ClusterNode {
 }
 
 /// Lists a replica of several cells once, with its greatest lag.
-fn each_once(nodes: Vec<ClusterNode>) -> Vec<ClusterNode> {
+fn merge_by_id(nodes: Vec<ClusterNode>) -> Vec<ClusterNode> {
     let mut by_id = BTreeMap::new();
     for node in nodes {
         match by_id.entry(node.node) {
@@ -224,13 +228,13 @@ mod tests {
     fn map_of(CellId(cell): CellId) -> ClusterMap {
         let leader = ClusterNode {
             leading: true,
-            ..unheard(&voter(cell))
+            ..offline_node(&voter(cell))
         };
         let replica = ClusterNode {
             role: Role::Replica,
             behind: Some(2),
             lag_ms: Some(10 + u64::from(cell)),
-            ..unheard(&voter(9))
+            ..offline_node(&voter(9))
         };
         ClusterMap {
             drawn_by: leader.node,
@@ -311,7 +315,7 @@ mod tests {
     #[test]
     fn start_of_a_long_map_has_the_neighbours_and_every_other_region() {
         let mut map = map_of(CellId::HOME);
-        map.nodes = (0..330).map(|node| unheard(&voter(node))).collect();
+        map.nodes = (0..330).map(|node| offline_node(&voter(node))).collect();
         map.nodes.sort_by_key(|node| node.region.to_string());
         put_neighbours_first(&mut map, &voter(1).region);
         let regions = Vec::from_iter(map.nodes.iter().map(|node| node.region.as_str()));

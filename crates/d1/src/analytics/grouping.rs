@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use graphql_parser::query::{Selection, SelectionSet};
-use tidemark_gateway::statistics::{Hour, HourFigures};
+use tidemark_gateway::statistics::{Hour, HourStats};
 use tidemark_protocol::DatabaseId;
 
 /// The dimensions to group by.
@@ -19,7 +19,7 @@ pub(super) struct Grouping {
 pub(super) struct Sum {
     pub(super) hour: Hour,
     pub(super) database: DatabaseId,
-    pub(super) figures: HourFigures,
+    pub(super) stats: HourStats,
     pub(super) has_several: bool,
 }
 
@@ -64,17 +64,17 @@ impl Grouping {
     /// Returns the groups, by time and then by database.
     pub(super) fn sum(
         &self,
-        hours: impl Iterator<Item = (Hour, DatabaseId, HourFigures)>,
+        hours: impl Iterator<Item = (Hour, DatabaseId, HourStats)>,
     ) -> impl Iterator<Item = Sum> {
         let mut sums: BTreeMap<_, Sum> = BTreeMap::new();
-        for (hour, database, figures) in hours {
+        for (hour, database, stats) in hours {
             let key = (
                 self.by_date.then_some(hour.0 / 24),
                 self.by_hour.then_some(hour),
                 self.by_database.then_some(database),
             );
             if let Some(sum) = sums.get_mut(&key) {
-                sum.figures.merge(&figures);
+                sum.stats.merge(&stats);
                 sum.has_several = true;
             } else {
                 let has_several = false;
@@ -83,7 +83,7 @@ impl Grouping {
                     Sum {
                         hour,
                         database,
-                        figures,
+                        stats,
                         has_several,
                     },
                 );
@@ -113,11 +113,11 @@ mod tests {
             dimensions.iter().for_each(|name| grouping.add(name));
             let hours = [(0, other, 1), (0, shop, 2), (23, shop, 4), (24, shop, 8)];
             let hours = hours.into_iter().map(|(hour, database, rows)| {
-                let mut figures = HourFigures::default();
-                figures.rows_read = rows;
-                (Hour(hour), database, figures)
+                let mut stats = HourStats::default();
+                stats.rows_read = rows;
+                (Hour(hour), database, stats)
             });
-            let sums = grouping.sum(hours).map(|sum| sum.figures.rows_read);
+            let sums = grouping.sum(hours).map(|sum| sum.stats.rows_read);
             assert_eq!(sums.collect::<Vec<_>>(), expected, "{dimensions:?}");
         }
     }

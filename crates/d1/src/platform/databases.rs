@@ -95,8 +95,8 @@ impl Call<'_> {
 
     async fn created(&self, path: &str, body: &Value) -> Result<Value, Failure> {
         // The response needs the client's host, so validate it before creating anything.
-        LinkBase::back(&self.head.headers)?;
-        let created = self.ask(Method::POST, path, body).await?;
+        LinkBase::from_headers(&self.head.headers)?;
+        let created = self.send(Method::POST, path, body).await?;
         Ok(json!({ "database": self.described(&created)?, "username": GROUP }))
     }
 
@@ -114,7 +114,7 @@ impl Call<'_> {
         let mut databases = BTreeMap::new();
         for number in 1.. {
             let path = format!("{}?page={number}&per_page={PAGE_LENGTH}", list_path());
-            let page: Vec<DatabaseSummary> = self.ask(Method::GET, &path, &Value::Null).await?;
+            let page: Vec<DatabaseSummary> = self.send(Method::GET, &path, &Value::Null).await?;
             for database in &page {
                 let summary = self.summary(
                     database.uuid,
@@ -135,7 +135,7 @@ impl Call<'_> {
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<Value, Failure> {
-        self.ask::<Value>(Method::DELETE, &path(name)?, &Value::Null)
+        self.send::<Value>(Method::DELETE, &path(name)?, &Value::Null)
             .await?;
         Ok(json!({ "database": name }))
     }
@@ -177,7 +177,7 @@ impl Call<'_> {
         let to = day("to", 1)?.unwrap_or_else(|| now[..10].to_owned());
         let query = json!({ "sql": USAGE, "params": [database.uuid, from, to] });
         let route = format!("{}/query", path(USAGE_DATABASE)?);
-        let answer: Value = self.ask(Method::POST, &route, &query).await.map_err(|mut failure| {
+        let answer: Value = self.send(Method::POST, &route, &query).await.map_err(|mut failure| {
             if matches!(failure.kind, FailureKind::NoDatabase | FailureKind::Sql | FailureKind::Forbidden) {
                 failure = Failure::bad_request(format!(
                     "the usage is read from the database '{USAGE_DATABASE}', which `tidemark usage collect` fills: {failure}"
@@ -223,7 +223,7 @@ impl Call<'_> {
             (Some(true), Some(false)) => return Err(only_reads_blocked()),
         };
         (edit["access"], edit["unless_access"]) = (json!(access), json!(unless));
-        let edited: Database = self.ask(Method::PATCH, &path(name)?, &edit).await?;
+        let edited: Database = self.send(Method::PATCH, &path(name)?, &edit).await?;
         let now = Some(edited.restrictions.access);
         if blocks_writes == Some(false) && now == unless {
             return Err(only_reads_blocked());
@@ -239,7 +239,7 @@ impl Call<'_> {
 
     pub(super) async fn rotate(&self, name: &str) -> Result<Value, Failure> {
         let edit = json!({ "rotate_tokens": true });
-        let edited: Database = self.ask(Method::PATCH, &path(name)?, &edit).await?;
+        let edited: Database = self.send(Method::PATCH, &path(name)?, &edit).await?;
         match edited.restrictions.token_generation {
             0 => Err(too_old()),
             _ => Ok(json!({})),
@@ -247,7 +247,7 @@ impl Call<'_> {
     }
 
     pub(super) async fn find(&self, name: &str) -> Result<Database, Failure> {
-        self.ask(Method::GET, &path(name)?, &Value::Null).await
+        self.send(Method::GET, &path(name)?, &Value::Null).await
     }
 
     /// Returns a database's `Hostname`, which clients prefix with `libsql://` or `https://`. The name goes in the path, so that no
@@ -255,7 +255,7 @@ impl Call<'_> {
     fn hostname(&self, name: &str) -> Result<String, Failure> {
         Ok(format!(
             "{}/db/{name}/",
-            LinkBase::back(&self.head.headers)?.without_scheme()
+            LinkBase::from_headers(&self.head.headers)?.without_scheme()
         ))
     }
 

@@ -16,7 +16,7 @@ use super::{Call, refuse, success, unsupported};
 
 /// The body of a request for a token.
 #[derive(Deserialize)]
-struct Asked {
+struct TokenRequest {
     #[serde(default)]
     permissions: Value,
     #[serde(default)]
@@ -49,7 +49,7 @@ impl Call<'_> {
     }
 
     async fn sign(&self, key: &SigningKey, database: Option<&str>) -> Result<Response, Failure> {
-        let asked: Asked = self.read()?;
+        let asked: TokenRequest = self.read()?;
         // Refuse unknown options: ignoring a restriction would give the token more rights than requested.
         refuse_others(&asked.others)?;
         let mut parameters =
@@ -104,7 +104,7 @@ impl Call<'_> {
         if !self
             .gateway
             .credential_with(self.head, None)
-            .opens_history()
+            .allows_history()
         {
             members.push(("history", json!(false)));
         }

@@ -11,7 +11,8 @@ use tidemark_gateway::transfer::spool::SpoolFile;
 use tidemark_host::Deadline;
 use tidemark_protocol::contract::DEADLINE_DEFAULT;
 use tidemark_protocol::convert::{
-    Allowed, COLUMNS, ColumnRow, Content, Conversion, Converted, HEAD_BYTES, SourceFile, table_for,
+    Allowed, COLUMNS, ColumnRow, Content, Conversion, ConversionReport, HEAD_BYTES, SourceFile,
+    table_for,
 };
 use tidemark_protocol::{
     DatabaseId, Execute, Executed, Failure, FailureKind, Right, Statement, Value,
@@ -32,7 +33,7 @@ pub(super) async fn to_sql(
     file: Arc<SpoolFile>,
     source: SourceFile,
     within: Duration,
-) -> Result<(Arc<SpoolFile>, Converted), Failure> {
+) -> Result<(Arc<SpoolFile>, ConversionReport), Failure> {
     let bytes = file.bytes();
     // Only administrators may upload SQLite files: a crafted one could exploit SQLite and read all the node's files.
     let administers = caller.check_everywhere(Right::Administer);
@@ -88,7 +89,7 @@ async fn head(file: &SpoolFile) -> std::io::Result<Vec<u8>> {
 
 /// The answer to [`COLUMNS`].
 #[derive(Deserialize)]
-struct Listed {
+struct ColumnsResult {
     results: Rows,
 }
 
@@ -115,7 +116,7 @@ async fn columns(
         let text = "this node does not lead its cell any more; nothing was imported";
         return Err(Failure::unavailable(text));
     };
-    let [listed]: [Listed; 1] = serde_json::from_slice(&answer.results)
+    let [listed]: [ColumnsResult; 1] = serde_json::from_slice(&answer.results)
         .map_err(|error| Failure::internal(format!("read the columns of the table: {error}")))?;
     Ok(listed.results.rows)
 }

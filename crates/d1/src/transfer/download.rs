@@ -15,7 +15,7 @@ use tidemark_protocol::Failure;
 use tidemark_router::forwarder::Outgoing;
 use tokio::time::Instant;
 
-use super::upload::{nowhere, parsed, unknown_link};
+use super::upload::{link_not_found, parsed, unknown_link};
 use crate::api::Shared;
 use crate::transfer_state::links::Download;
 
@@ -32,14 +32,14 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
         if let Some(download) = download {
             return sent(download).await;
         }
-        if route.far().is_some()
+        if route.remote_cell().is_some()
             && let Some(response) = route.forward_read(&head, &options).await?
         {
             return Ok(response);
         }
         let node = &*gateway.health;
         if options.forwarded || node.upstream().is_none() {
-            return nowhere(node);
+            return link_not_found(node);
         }
         let outgoing = Outgoing::read(Cow::Borrowed(&head), options.request);
         let forwarded = gateway.forwarder.forward(route, outgoing, &options).await?;

@@ -15,7 +15,7 @@ use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::paths::DatabasePath;
 use tidemark_gateway::metrics::Route;
-use tidemark_gateway::sql_request::Probed;
+use tidemark_gateway::sql_request::ProbeOutcome;
 use tidemark_gateway::transfer::spool::{SpoolError, SpoolFile, SpoolWriter};
 use tidemark_host::Deadline;
 use tidemark_host::budget::Reservation;
@@ -131,7 +131,7 @@ impl Action {
         }
         let format = body.file_format.unwrap_or_default();
         if options.no_schema && format != FileFormat::Sql {
-            let reason = format!("only for 'sql', not for '{}'", format.ending());
+            let reason = format!("only for 'sql', not for '{}'", format.file_extension());
             return Err(invalid_property("dump_options.no_schema", reason));
         }
         let output = OutputFile {
@@ -162,7 +162,10 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
             // The export job rebuilds the past state. The request itself only has to reach the leader.
             (past, call.options.freshness) = (Some(moment), Freshness::Linearizable);
         }
-        let (link, cell) = (LinkBase::back(&head.headers)?, gateway.directory.own());
+        let (link, cell) = (
+            LinkBase::from_headers(&head.headers)?,
+            gateway.directory.own(),
+        );
         let show = |status: Option<JobStatus<ExportFile>>| {
             // Any reader of the database may poll any of its exports, so check history access again before returning the link.
             if let Some(JobStatus {
@@ -174,7 +177,7 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
             {
                 return envelope::failure(&failure);
             }
-            report::status(Kind::Export, status.map(|it| linked(it, &link, cell)))
+            report::status(Kind::Export, status.map(|it| with_link(it, &link, cell)))
         };
         if let Action::Poll { at } = &action
             && gateway.directory.has_cells()
@@ -182,8 +185,8 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
             return moved::poll(&call, EXPORTS, at, show).await;
         }
         let (database, at) = match route_export(&call, action.effect()).await? {
-            Probed::Forwarded(response) => return Ok(response),
-            Probed::Here(database, at) => (database, at),
+            ProbeOutcome::Forwarded(response) => return Ok(response),
+            ProbeOutcome::Here(database, at) => (database, at),
         };
         let job = match action {
             Action::Begin(options, output) => {
@@ -281,7 +284,7 @@ async fn run(
     let end = match outcome {
         Ok((file, bookmark)) => {
             info!(%database, bytes = file.bytes(), %bookmark, "export ended");
-            let name = format!("{database}.{bookmark}.{}", format.ending());
+            let name = format!("{database}.{bookmark}.{}", format.file_extension());
             let secret = Secret(gateway.environment.random.bytes16());
             let age_max = transfers.spool().map(|spool| spool.config.age_max);
             let expires = now + age_max.unwrap_or_default();
@@ -323,7 +326,7 @@ fn title(mut stem: String, output: &OutputFile) -> String {
         }
     };
     let stem: String = stem.chars().take(TITLE_CHARS_MAX).map(plain).collect();
-    format!("{stem}.{}", output.format.ending())
+    format!("{stem}.{}", output.format.file_extension())
 }
 
 /// The export file, while a SQL thread writes it.
@@ -413,7 +416,7 @@ async fn write(
 }
 
 /// Gives the file of a finished export its download link.
-fn linked(status: JobStatus<ExportFile>, link: &LinkBase, cell: CellId) -> JobStatus<Exported> {
+fn with_link(status: JobStatus<ExportFile>, link: &LinkBase, cell: CellId) -> JobStatus<Exported> {
     let JobStatus { at, messages, end } = status;
     let end = end.map(|end| {
         end.map(|ExportFile { name, secret, .. }| Exported {

@@ -2,7 +2,7 @@
 //!
 //! 1. `init` with the md5 of a file returns an upload link. If the file is here already, it acts as `ingest`.
 //! 2. `ingest` begins to run the file, unless it is running already, and answers as a poll does.
-//! 3. `poll` waits at most [`HOLD`] for the job to end, and returns the messages since the last poll. A client can
+//! 3. `poll` waits at most `POLL_WAIT` for the job to end, and returns the messages since the last poll. A client can
 //!    fetch the result again for 30 s by the job's bookmark, since an answer may be lost. D1 returns it only once.
 //!
 //! A repeated `ingest` joins the running job of its file or gets its result, unless the file was uploaded again. An
@@ -21,10 +21,10 @@ use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::paths::DatabasePath;
 use tidemark_gateway::metrics::Route;
-use tidemark_gateway::sql_request::Probed;
+use tidemark_gateway::sql_request::ProbeOutcome;
 use tidemark_gateway::transfer::spool::SpoolFile;
 use tidemark_host::Deadline;
-use tidemark_protocol::convert::{Converted, SourceFile};
+use tidemark_protocol::convert::{ConversionReport, SourceFile};
 use tidemark_protocol::d1::{invalid_property, malformed};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, Operation, RequestId};
@@ -37,7 +37,7 @@ use super::conversion::{implied_source, to_sql};
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::route_to_leader;
-use super::{RUN_MAX, cut_off, encoding, file_name, moved, spawn_job};
+use super::{RUN_MAX, encoding, file_name, moved, spawn_job, truncation};
 use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
 use crate::transfer_state::jobs::{JobId, Stage};
@@ -52,11 +52,11 @@ const BUSY: &str = "Currently processing a long-running import.";
 const UPLOAD_LOST: &str = ". A move of the database or a change of its leader loses an upload. Upload the file again, \
                            unless an earlier try has imported it";
 /// The minimum time for which a node deduplicates a committed request id.
-const REMEMBERED_MIN: Duration = Duration::from_secs(14 * 60);
+const DEDUP_TIME_MIN: Duration = Duration::from_secs(14 * 60);
 /// The placeholder result that a retry gets if the original result was too large to store.
-const FORGOTTEN: &[u8] = b"[]";
+const NO_RESULT: &[u8] = b"[]";
 /// The `meta` that is reported when the original result was not stored.
-const META_FORGOTTEN: &str = r#"{"duration":0,"changes":0,"last_row_id":0,"changed_db":true,"size_after":0,"rows_read":0,"rows_written":0}"#;
+const EMPTY_META: &str = r#"{"duration":0,"changes":0,"last_row_id":0,"changed_db":true,"size_after":0,"rows_read":0,"rows_written":0}"#;
 const IMPORTS: JobsOf<Etag, Imported> = |state| &mut state.imports;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -139,8 +139,8 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
             .await;
         }
         let (database, at) = match route_to_leader(&call, action.effect()).await? {
-            Probed::Forwarded(response) => return Ok(response),
-            Probed::Here(database, at) => (database, at),
+            ProbeOutcome::Forwarded(response) => return Ok(response),
+            ProbeOutcome::Here(database, at) => (database, at),
         };
         let job = match action {
             Action::Poll { at } => {
@@ -157,13 +157,13 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
                     Phase::Ingest
                 };
                 match begin(&gateway, &call, database, etag, source, phase, at)? {
-                    Begun::Job(job) => Some(job),
-                    Begun::Busy => return Ok(report::refusal(Kind::Import, BUSY)),
-                    Begun::NoFile if phase == Phase::Init => {
-                        let link = LinkBase::back(&head.headers)?;
+                    StartOutcome::Job(job) => Some(job),
+                    StartOutcome::Busy => return Ok(report::refusal(Kind::Import, BUSY)),
+                    StartOutcome::NoFile if phase == Phase::Init => {
+                        let link = LinkBase::from_headers(&head.headers)?;
                         return offer_upload(&gateway, &link, database, etag);
                     }
-                    Begun::NoFile => {
+                    StartOutcome::NoFile => {
                         let advice = gateway.directory.has_cells().then_some(UPLOAD_LOST);
                         return Ok(missing(&file_name(database, etag), advice.unwrap_or("")));
                     }
@@ -184,7 +184,7 @@ enum Phase {
 }
 
 /// The outcome of trying to run a file.
-enum Begun {
+enum StartOutcome {
     Job(JobId),
     /// Another import of the database is running.
     Busy,
@@ -225,31 +225,31 @@ fn begin(
     source: Option<SourceFile>,
     phase: Phase,
     at: Bookmark,
-) -> Result<Begun, Failure> {
+) -> Result<StartOutcome, Failure> {
     let transfers = &gateway.transfers;
     let now = Instant::now();
     let mut state = transfers.state.lock();
     let is_here = state.links.upload(database, etag, now).is_some();
-    match state.imports.about(database, &etag, now) {
-        Some((job, Stage::Running)) => return Ok(Begun::Job(job)),
+    match state.imports.find_by_key(database, &etag, now) {
+        Some((job, Stage::Running)) => return Ok(StartOutcome::Job(job)),
         // Reuse a finished job only if there is no upload. An upload is either newer than the job or kept for a retry.
         Some((job, stage)) if !is_here && (phase == Phase::Ingest || stage == Stage::Done) => {
-            return Ok(Begun::Job(job));
+            return Ok(StartOutcome::Job(job));
         }
         _ => {}
     }
     if !is_here {
-        return Ok(Begun::NoFile);
+        return Ok(StartOutcome::NoFile);
     }
     if state.imports.is_running(database) {
-        return Ok(Begun::Busy);
+        return Ok(StartOutcome::Busy);
     }
     let permit = transfers.enter()?;
     let Some(upload) = state.links.begin(database, etag, call.options.request, now) else {
-        return Ok(Begun::NoFile);
+        return Ok(StartOutcome::NoFile);
     };
     let Ok(job) = state.imports.begin(database, etag, at, now) else {
-        return Ok(Begun::Busy);
+        return Ok(StartOutcome::Busy);
     };
     state.imports.add_message(job, "Starting import...");
     drop(state);
@@ -260,7 +260,7 @@ fn begin(
         run(&gateway, caller, database, etag, upload, source, job).await;
         drop(permit);
     });
-    Ok(Begun::Job(job))
+    Ok(StartOutcome::Job(job))
 }
 
 async fn run(
@@ -275,7 +275,7 @@ async fn run(
     let (file, request) = (upload.file, upload.request);
     // A retry must run while the first attempt's request id is still stored, however long it waits for the writer.
     let until = upload.begun.map_or(RUN_MAX, |begun| {
-        (begun + REMEMBERED_MIN).saturating_duration_since(Instant::now())
+        (begun + DEDUP_TIME_MIN).saturating_duration_since(Instant::now())
     });
     let deadline = RUN_MAX.min(until);
     let bytes = file.bytes();
@@ -353,12 +353,12 @@ async fn convert_and_execute(
 ) -> Result<Imported, Failure> {
     let begun = Instant::now();
     let name: String = source.name.chars().take(NAME_SHOWN_MAX).collect();
-    let located = |converted: &Converted, failure: Failure| Failure {
+    let located = |converted: &ConversionReport, failure: Failure| Failure {
         message: converted.locate(&name, &failure.message),
         ..failure
     };
     let sql = to_sql(gateway, caller, database, file, source, deadline).await;
-    let (sql, converted) = sql.map_err(|failure| located(&Converted::default(), failure))?;
+    let (sql, converted) = sql.map_err(|failure| located(&ConversionReport::default(), failure))?;
     for note in &converted.notes {
         let mut state = gateway.transfers.state.lock();
         state.imports.add_message(job, note);
@@ -381,7 +381,7 @@ async fn execute(
     let spool = Arc::clone(gateway.transfers.spool()?);
     let read = spawn_blocking(move || {
         let (spooled, file) = encoding::in_utf_8(file, &spool)?;
-        let warning = cut_off::check(&file, spooled.bytes())?;
+        let warning = truncation::check(&file, spooled.bytes())?;
         Ok::<_, Failure>((spooled, file, warning))
     });
     let (spooled, file, warning) = read.await.expect("reading a file does not panic")?;
@@ -406,8 +406,8 @@ struct Element {
 
 fn imported(answer: &Answer) -> Result<Imported, Failure> {
     let final_bookmark = answer.bookmark.to_string();
-    if answer.repeated && &answer.results[..] == FORGOTTEN {
-        let meta = RawValue::from_string(META_FORGOTTEN.to_owned());
+    if answer.repeated && &answer.results[..] == NO_RESULT {
+        let meta = RawValue::from_string(EMPTY_META.to_owned());
         return Ok(Imported {
             num_queries: 0,
             meta: meta.expect("it is JSON"),

@@ -32,7 +32,7 @@ pub(crate) struct LinkBase {
 
 impl LinkBase {
     /// Reads the scheme, host and prefix that the client used from the request's headers.
-    pub(crate) fn back(headers: &HeaderMap) -> Result<Self, Failure> {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Self, Failure> {
         let name = if headers.contains_key(&FORWARDED_HOST) {
             FORWARDED_HOST
         } else {

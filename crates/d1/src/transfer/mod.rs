@@ -25,7 +25,6 @@
 //! Reads and other writes continue meanwhile. [`crate::transfer_state`] bounds the files, jobs and links.
 
 mod conversion;
-mod cut_off;
 pub(crate) mod download;
 mod encoding;
 pub(crate) mod export;
@@ -36,6 +35,7 @@ mod report;
 mod routing;
 #[cfg(test)]
 mod tests;
+mod truncation;
 pub(crate) mod upload;
 
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::no_database;
-use tidemark_gateway::sql_request::Probed;
+use tidemark_gateway::sql_request::ProbeOutcome;
 use tidemark_host::Deadline;
 use tidemark_protocol::Failure;
 use tidemark_router::forwarder::Effect;
@@ -25,7 +25,7 @@ use crate::transfer_state::jobs::JobStatus;
 /// Marks a poll that only the jobs of the receiving cell may answer.
 const OWN_JOBS: HeaderName = HeaderName::from_static("tidemark-own-jobs");
 /// The timeout for polling the other cells, including their long-poll wait.
-const ASK_MAX: Duration = Duration::from_secs(4);
+const POLL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Answers a poll for the job that began at bookmark `at`.
 pub(super) async fn poll<K: PartialEq, R: Clone + Send>(
@@ -53,22 +53,22 @@ pub(super) async fn poll<K: PartialEq, R: Clone + Send>(
             .await;
     }
     Ok(match route_export(call, Effect::Reads).await? {
-        Probed::Forwarded(response) => response,
-        Probed::Here(database, _) => match poll(database).await? {
-            None => ask_others(call).await.unwrap_or_else(|| show(None)),
+        ProbeOutcome::Forwarded(response) => response,
+        ProbeOutcome::Here(database, _) => match poll(database).await? {
+            None => poll_other_cells(call).await.unwrap_or_else(|| show(None)),
             status => show(status),
         },
     })
 }
 
-async fn ask_others(call: &DatabaseCall<'_>) -> Option<Response> {
+async fn poll_other_cells(call: &DatabaseCall<'_>) -> Option<Response> {
     let cells = call.gateway.directory.cells()?;
     let mut head = call.head.clone();
     head.headers
         .insert(OWN_JOBS, HeaderValue::from_static("true"));
     let options = RequestOptions {
         forwarded: false,
-        deadline: Deadline::after(ASK_MAX.min(call.options.deadline.remaining())),
+        deadline: Deadline::after(POLL_TIMEOUT.min(call.options.deadline.remaining())),
         ..call.options
     };
     let is_replica = call.gateway.health.is_replica();

@@ -4,7 +4,7 @@
 //! bookmark. Only an export can ask for an older state: see [`route_export`].
 
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::sql_request::{Probed, probe};
+use tidemark_gateway::sql_request::{ProbeOutcome, probe};
 use tidemark_protocol::{Failure, Freshness, OnMiss, ReadContract};
 use tidemark_router::forwarder::Effect;
 
@@ -14,7 +14,7 @@ use crate::database_call::DatabaseCall;
 pub(super) async fn route_to_leader(
     call: &DatabaseCall<'_>,
     effect: Effect,
-) -> Result<Probed, Failure> {
+) -> Result<ProbeOutcome, Failure> {
     route_by(ReadContract::Primary, call, effect).await
 }
 
@@ -22,7 +22,7 @@ pub(super) async fn route_to_leader(
 pub(super) async fn route_export(
     call: &DatabaseCall<'_>,
     effect: Effect,
-) -> Result<Probed, Failure> {
+) -> Result<ProbeOutcome, Failure> {
     let options = &call.options;
     let takes_any = options.read == ReadContract::FirstUnconstrained
         && options.freshness == Freshness::Any
@@ -37,7 +37,7 @@ async fn route_by(
     read: ReadContract,
     call: &DatabaseCall<'_>,
     effect: Effect,
-) -> Result<Probed, Failure> {
+) -> Result<ProbeOutcome, Failure> {
     let options = RequestOptions {
         read,
         ..call.options

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::OnDrop;
 use super::link_base::{LinkBase, Purpose};
-use crate::transfer_state::jobs::{Busy, Jobs, KEPT, REPEATED, Stage};
+use crate::transfer_state::jobs::{Busy, Jobs, REFETCH_TTL, RESULT_TTL, Stage};
 use crate::transfer_state::links::{Download, Links, Upload, UploadLink};
 use crate::transfer_state::{Etag, RETRIED_MAX, Secret};
 
@@ -53,18 +53,24 @@ fn result_is_repeated_for_a_while_with_the_same_messages() {
     jobs.add_message(job, "b");
     jobs.end(job, Ok("done"), now);
     jobs.end(job, Err("late".to_owned()), now);
-    assert_eq!(jobs.about(database(0), &1, now), Some((job, Stage::Done)));
-    for after in [Duration::ZERO, REPEATED - SECOND] {
+    assert_eq!(
+        jobs.find_by_key(database(0), &1, now),
+        Some((job, Stage::Done))
+    );
+    for after in [Duration::ZERO, REFETCH_TTL - SECOND] {
         let status = jobs.poll(job, now + after).unwrap();
         assert_eq!(status.messages, ["b"]);
         assert_eq!(status.end, Some(Ok("done")));
     }
-    assert_eq!(jobs.about(database(0), &1, now), Some((job, Stage::Over)));
-    assert_eq!(jobs.poll(job, now + REPEATED), None);
+    assert_eq!(
+        jobs.find_by_key(database(0), &1, now),
+        Some((job, Stage::Over))
+    );
+    assert_eq!(jobs.poll(job, now + REFETCH_TTL), None);
     let at = bookmark().to_string();
     assert_eq!(jobs.named(database(0), &at, now), Some(job));
-    assert_eq!(jobs.named(database(0), &at, now + REPEATED), None);
-    assert_eq!(jobs.about(database(0), &1, now + REPEATED), None);
+    assert_eq!(jobs.named(database(0), &at, now + REFETCH_TTL), None);
+    assert_eq!(jobs.find_by_key(database(0), &1, now + REFETCH_TTL), None);
 }
 
 #[test]
@@ -76,7 +82,10 @@ fn second_job_of_a_database_waits_for_the_end_of_the_first() {
     assert_eq!(second, Err(Busy));
     jobs.begin(database(1), 2, bookmark(), now).unwrap();
     jobs.end(first, Err("no".to_owned()), now);
-    assert_eq!(jobs.about(database(0), &1, now), Some((first, Stage::Over)));
+    assert_eq!(
+        jobs.find_by_key(database(0), &1, now),
+        Some((first, Stage::Over))
+    );
     begun(&mut jobs, 2, now);
     assert!(jobs.is_running(database(0)));
     assert!(!jobs.runs(first));
@@ -105,10 +114,11 @@ fn unfetched_result_is_forgotten() {
     let mut jobs = Jobs::default();
     let job = begun(&mut jobs, 1, now);
     jobs.end(job, Ok("done"), now);
-    assert_eq!(jobs.about(database(0), &1, now + KEPT), None);
-    assert_eq!(jobs.poll(job, now + KEPT), None);
-    jobs.begin(database(1), 1, bookmark(), now + KEPT).unwrap();
-    assert_eq!(jobs.about(database(0), &1, now), None);
+    assert_eq!(jobs.find_by_key(database(0), &1, now + RESULT_TTL), None);
+    assert_eq!(jobs.poll(job, now + RESULT_TTL), None);
+    jobs.begin(database(1), 1, bookmark(), now + RESULT_TTL)
+        .unwrap();
+    assert_eq!(jobs.find_by_key(database(0), &1, now), None);
 }
 
 #[test]
@@ -281,9 +291,9 @@ fn secrets_and_hashes_are_hex_of_one_length() {
 #[test]
 fn link_needs_a_host() {
     let mut headers = HeaderMap::new();
-    assert!(LinkBase::back(&headers).is_err());
+    assert!(LinkBase::from_headers(&headers).is_err());
     headers.insert("host", "[::1]:8787".parse().unwrap());
-    let link = LinkBase::back(&headers).unwrap();
+    let link = LinkBase::from_headers(&headers).unwrap();
     assert_eq!(
         link.url(
             Purpose::Download,

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use md5::{Digest, Md5};
 use tidemark_gateway::access::Caller;
-use tidemark_gateway::http::admission::{cut_off, discard};
+use tidemark_gateway::http::admission::{discard, memory_failure};
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::NamePath;
 use tidemark_gateway::http::{envelope, header};
@@ -88,7 +88,7 @@ fn destination<'g>(
     match slot {
         Some(slot) => Ok(Destination::Here(slot, transfers.receive()?)),
         None if options.forwarded || route.upstream().is_none() => {
-            leads(node)?;
+            check_leader(node)?;
             Ok(Destination::Nowhere)
         }
         None => Ok(Destination::There(route)),
@@ -96,12 +96,12 @@ fn destination<'g>(
 }
 
 /// Answers for a link that this node does not know, and does not forward.
-pub(super) fn nowhere(node: &dyn Health) -> Result<Response, Failure> {
-    leads(node).map(|()| unknown_link())
+pub(super) fn link_not_found(node: &dyn Health) -> Result<Response, Failure> {
+    check_leader(node).map(|()| unknown_link())
 }
 
 /// Fails unless this node is the leader, since only the leader can decide that a link is invalid.
-fn leads(node: &dyn Health) -> Result<(), Failure> {
+fn check_leader(node: &dyn Health) -> Result<(), Failure> {
     node.ready()?;
     if node.upstream().is_some() {
         let text = "this node does not lead; the leader may know the link";
@@ -177,7 +177,7 @@ async fn received(
             return Err(too_large(bytes, max));
         }
         transfers.make_room()?;
-        let mut receiving = on_disk(move || Receiving::begin(&spool)).await?;
+        let mut receiving = on_disk(move || UploadWriter::begin(&spool)).await?;
         let mut batch = Vec::new();
         let mut got: u64 = 0;
         let mut waiting = 0;
@@ -212,10 +212,8 @@ async fn next(body: &mut axum::body::BodyDataStream) -> Result<Option<Bytes>, Fa
     match timeout(SILENCE_MAX, body.next()).await {
         Ok(None) => Ok(None),
         Ok(Some(Ok(piece))) => Ok(Some(piece)),
-        Ok(Some(Err(error))) => {
-            Err(cut_off(&error)
-                .unwrap_or_else(|| malformed(&format!("its body broke off: {error}"))))
-        }
+        Ok(Some(Err(error))) => Err(memory_failure(&error)
+            .unwrap_or_else(|| malformed(&format!("its body broke off: {error}")))),
         Err(_) => {
             let text = format!("nothing of the file came for {SILENCE_MAX:?}");
             Err(Failure::new(FailureKind::Deadline, text))
@@ -237,12 +235,12 @@ async fn on_disk<T: Send + 'static>(
         .expect("writing a file does not panic")
 }
 
-struct Receiving {
+struct UploadWriter {
     writer: SpoolWriter,
     hash: Md5,
 }
 
-impl Receiving {
+impl UploadWriter {
     fn begin(spool: &Arc<Spool>) -> Result<Self, Failure> {
         Ok(Self {
             writer: spool.create()?.for_import(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidemark_gateway::transfer::spool::{CONVERSION_PREFIX, Spool, SpoolError, SpoolFile, io_at};
 use tidemark_host::TempDir;
-use tidemark_protocol::convert::{Conversion, Converted, INPUT, JOB, Job, OUTPUT};
+use tidemark_protocol::convert::{Conversion, ConversionReport, INPUT, JOB, Job, OUTPUT};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -31,7 +31,7 @@ impl Converter {
         file: Arc<SpoolFile>,
         conversion: Conversion,
         within: Duration,
-    ) -> Result<(Arc<SpoolFile>, Converted), Failure> {
+    ) -> Result<(Arc<SpoolFile>, ConversionReport), Failure> {
         let converting = async {
             let _lock = self.0.lock().await;
             run(Arc::clone(spool), file, conversion).await
@@ -47,7 +47,7 @@ async fn run(
     spool: Arc<Spool>,
     file: Arc<SpoolFile>,
     conversion: Conversion,
-) -> Result<(Arc<SpoolFile>, Converted), Failure> {
+) -> Result<(Arc<SpoolFile>, ConversionReport), Failure> {
     let Some(program) = &spool.config.converter else {
         let text = "this node converts no files: use `tidemark import` or `tidemark export`";
         return Err(Failure::bad_request(text));
@@ -88,7 +88,7 @@ fn prepare(
     made.map_err(io_at("convert"))
 }
 
-fn outcome(output: &Output, file_bytes_max: u64) -> Result<Converted, Failure> {
+fn outcome(output: &Output, file_bytes_max: u64) -> Result<ConversionReport, Failure> {
     let text = match output.status.code() {
         Some(0) => {
             let read = serde_json::from_slice(&output.stdout);

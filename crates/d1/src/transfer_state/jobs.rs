@@ -1,7 +1,7 @@
 //! Tracks the jobs of imports or exports: their messages and their results. A database runs at most one job at a time.
 //!
 //! A client names its job by the bookmark that it was given, which is unique among the known jobs. An answer may be lost, so a client
-//! can fetch a result again for [`REPEATED`] after the first time. A result that no client fetches is dropped after [`KEPT`]. The
+//! can fetch a result again for [`REFETCH_TTL`] after the first time. A result that no client fetches is dropped after [`RESULT_TTL`]. The
 //! caller supplies the time.
 
 use std::collections::HashMap;
@@ -11,13 +11,13 @@ use tidemark_protocol::{Bookmark, DatabaseId};
 use tokio::time::Instant;
 
 /// How long an unfetched result is kept.
-pub(crate) const KEPT: Duration = Duration::from_secs(600);
+pub(crate) const RESULT_TTL: Duration = Duration::from_secs(600);
 /// How long a result can be fetched again: as long as a client may wait for an answer that was lost.
-pub(crate) const REPEATED: Duration = Duration::from_secs(30);
+pub(crate) const REFETCH_TTL: Duration = Duration::from_secs(30);
 /// The number of unread messages that a job keeps. The oldest are dropped.
 const UNREAD_MAX: usize = 100;
 /// The number of results that are kept for one database. The oldest are dropped.
-const ENDS_MAX: usize = 16;
+const RESULTS_MAX: usize = 16;
 
 /// The jobs of one kind. `K` identifies what a job works on, and `R` is its result.
 #[derive(Debug)]
@@ -87,8 +87,10 @@ impl<K, R> Default for Jobs<K, R> {
 impl<K, R> Job<K, R> {
     fn is_known(&self, now: Instant) -> bool {
         self.end.as_ref().is_none_or(|end| {
-            let repeated = end.fetched.is_none_or(|fetched| now < fetched + REPEATED);
-            now < end.ended + KEPT && repeated
+            let repeated = end
+                .fetched
+                .is_none_or(|fetched| now < fetched + REFETCH_TTL);
+            now < end.ended + RESULT_TTL && repeated
         })
     }
 
@@ -120,7 +122,7 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
         self.begun += 1;
         let number = self.begun;
         let jobs = self.of.entry(database).or_default();
-        if jobs.len() == ENDS_MAX {
+        if jobs.len() == RESULTS_MAX {
             jobs.remove(0);
         }
         let mut at = at.to_string();
@@ -152,7 +154,7 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
     }
 
     /// Returns the newest job with this key.
-    pub(crate) fn about(
+    pub(crate) fn find_by_key(
         &self,
         database: DatabaseId,
         key: &K,

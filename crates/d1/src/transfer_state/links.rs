@@ -141,7 +141,7 @@ impl<F: Clone> Links<F> {
     }
 
     /// Evicts the least recently fetched download. Returns false if none has been fetched.
-    pub(crate) fn forget_oldest_fetched(&mut self) -> bool {
+    pub(crate) fn evict_oldest_fetched(&mut self) -> bool {
         let downloads = self.downloads.iter();
         let fetched = downloads.filter_map(|(secret, (_, fetched))| Some((*secret, (*fetched)?)));
         let oldest = fetched.min_by_key(|(_, fetched)| *fetched);

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::transfer::spool::SpoolFile;
-use tidemark_gateway::transfer::{HOLD, TransferResources};
+use tidemark_gateway::transfer::{POLL_WAIT, TransferResources};
 use tidemark_protocol::Failure;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -78,7 +78,7 @@ impl Transfers {
         })
     }
 
-    /// Returns the status of a job once it has ended, or after [`HOLD`] or half of the request's time. Returns `None` if
+    /// Returns the status of a job once it has ended, or after [`POLL_WAIT`] or half of the request's time. Returns `None` if
     /// there is no such job.
     pub(crate) async fn poll<K: PartialEq, R: Clone>(
         &self,
@@ -87,7 +87,7 @@ impl Transfers {
         options: &RequestOptions,
     ) -> Result<Option<JobStatus<R>>, Failure> {
         let Some(job) = job else { return Ok(None) };
-        let until = Instant::now() + HOLD.min(options.remaining()? / 2);
+        let until = Instant::now() + POLL_WAIT.min(options.remaining()? / 2);
         let mut ended = self.ended.subscribe();
         while jobs(&mut self.state.lock()).runs(job) {
             if timeout_at(until, ended.changed()).await.is_err() {
@@ -107,7 +107,7 @@ impl Transfers {
         const LAST_MINUTE: Duration = Duration::from_secs(60);
         let spool = self.spool()?;
         let links = &mut self.state.lock().links;
-        while spool.is_half_full() && links.forget_oldest_fetched() {}
+        while spool.is_half_full() && links.evict_oldest_fetched() {}
         spool.check_room().map_err(|error| {
             let latest = Instant::now() + LAST_MINUTE;
             links.expire_by(latest);

@@ -52,7 +52,7 @@ impl Directory {
     ) -> Result<Option<CellId>, Failure> {
         let _permit = self.admit(deadline).await?;
         let path = self.path_of(name_or_id);
-        let found = self.ask_around(CellId::HOME, &path, deadline).await?;
+        let found = self.ask_hedged(CellId::HOME, &path, deadline).await?;
         Ok(cell_in(&found))
     }
 
@@ -80,7 +80,7 @@ impl Directory {
         let (mut asked_home, mut hops) = (false, 0);
         while !deadline.has_passed() {
             asked_home |= cell == CellId::HOME;
-            cell = match self.ask_around(cell, &path, deadline).await {
+            cell = match self.ask_hedged(cell, &path, deadline).await {
                 Ok(Whereabouts::Here(listing)) => {
                     self.remember(name_or_id, listing.cell, Some(Names::from(&*listing)));
                     return Ok(Some(*listing));
@@ -117,7 +117,7 @@ impl Directory {
     }
 
     /// Returns the answer of `first`, or that of another cell which has the database.
-    async fn ask_around(
+    async fn ask_hedged(
         &self,
         first: CellId,
         path: &str,
@@ -126,10 +126,10 @@ impl Directory {
         let mut asked = pin!(self.ask(first, path, deadline));
         let mut others = pin!(self.ask_others(first, path, deadline));
         let mut answer = None;
-        if !self.is_missed(first) {
+        if !self.is_leaderless(first) {
             answer = timeout(LATE, &mut asked).await.ok();
             if answer.is_none() {
-                self.note_missed(first);
+                self.mark_leaderless(first);
             }
         }
         let answer = match answer {

@@ -18,7 +18,7 @@ use crate::messages::NAMES_PATH;
 /// A cell that has shown no leader for this long has an outage.
 const ELECTION_MAX: Duration = Duration::from_secs(4);
 /// A cell's leaderless state expires after this long without a probe.
-const REMEMBERED: Duration = Duration::from_secs(10);
+const LEADERLESS_TTL: Duration = Duration::from_secs(10);
 /// Time for a connection with TLS and a round trip, around the world.
 const PROBE_WAIT: Duration = Duration::from_millis(1500);
 /// While one voter is silent, the others are asked again at this interval.
@@ -29,7 +29,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// The period during which no leader of a cell was found.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Missed {
+pub(super) struct Leaderless {
     since: Instant,
     last: Instant,
 }
@@ -37,24 +37,28 @@ pub(super) struct Missed {
 impl Directory {
     /// Returns how much longer a request should wait for a cell's leader. It is zero during an outage.
     pub fn election_wait(&self, cell: CellId) -> Duration {
-        let missed = self.missed(cell).map(|missed| missed.since.elapsed());
-        ELECTION_MAX.saturating_sub(missed.unwrap_or_default())
+        let leaderless = self
+            .leaderless(cell)
+            .map(|leaderless| leaderless.since.elapsed());
+        ELECTION_MAX.saturating_sub(leaderless.unwrap_or_default())
     }
 
     /// Whether the last search for a cell's leader failed.
-    pub fn is_missed(&self, cell: CellId) -> bool {
-        self.missed(cell).is_some()
+    pub fn is_leaderless(&self, cell: CellId) -> bool {
+        self.leaderless(cell).is_some()
     }
 
-    fn missed(&self, cell: CellId) -> Option<Missed> {
-        let missed = self.hints.lock().get(&cell)?.missed;
-        missed.filter(|missed| missed.last.elapsed() < REMEMBERED)
+    fn leaderless(&self, cell: CellId) -> Option<Leaderless> {
+        let leaderless = self.hints.lock().get(&cell)?.leaderless;
+        leaderless.filter(|leaderless| leaderless.last.elapsed() < LEADERLESS_TTL)
     }
 
-    pub(super) fn note_missed(&self, cell: CellId) {
+    pub(super) fn mark_leaderless(&self, cell: CellId) {
         let last = Instant::now();
-        let since = self.missed(cell).map_or(last, |missed| missed.since);
-        self.hints.lock().entry(cell).or_default().missed = Some(Missed { since, last });
+        let since = self
+            .leaderless(cell)
+            .map_or(last, |leaderless| leaderless.since);
+        self.hints.lock().entry(cell).or_default().leaderless = Some(Leaderless { since, last });
     }
 
     /// Returns the voter that answers as a cell's leader. A probe that ended less than `age_max` ago is not repeated.
@@ -65,15 +69,15 @@ impl Directory {
         if ended.is_none_or(|ended| ended + age_max <= asked) {
             match self.ask_voters(cell).await {
                 Some(url) => self.note_leader(cell, url),
-                None => self.note_missed(cell),
+                None => self.mark_leaderless(cell),
             }
             *ended = Some(Instant::now());
         }
-        self.leader(cell).filter(|_| !self.is_missed(cell))
+        self.leader(cell).filter(|_| !self.is_leaderless(cell))
     }
 
     /// Resolves once another voter than `url` leads the cell.
-    pub(super) async fn replaced(&self, cell: CellId, url: &str) {
+    pub(super) async fn leader_changed(&self, cell: CellId, url: &str) {
         loop {
             sleep(PROBE_INTERVAL).await;
             if self.urls(cell).len() > 1

@@ -25,17 +25,17 @@ pub enum VoterError {
 }
 
 impl Directory {
-    /// Sends one request to the voter at `url`: a POST of `question` as JSON, or a GET if there is none.
+    /// Sends one request to the voter at `url`: a POST of `payload` as JSON, or a GET if there is none.
     pub async fn call_voter<A: DeserializeOwned>(
         &self,
         cell: CellId,
         url: &str,
         path: &str,
-        question: Option<&(impl Serialize + Sync)>,
+        payload: Option<&(impl Serialize + Sync)>,
         limit: Duration,
     ) -> Result<A, VoterError> {
-        let request = match question {
-            Some(question) => self.client.post(url, path, to_json(question)?),
+        let request = match payload {
+            Some(payload) => self.client.post(url, path, to_json(payload)?),
             None => self.client.get(url, path),
         };
         let request = request.header(headers::CELL, cell.0).with_crc();

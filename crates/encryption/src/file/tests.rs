@@ -8,13 +8,13 @@ use super::*;
 use crate::{DataKey, EncryptedDisk, NodeKeys, WrappedKey};
 
 /// One file, accessible both as stored (encrypted) and as a node reads it (decrypted).
-struct Both {
+struct TestFile {
     stored: DiskPath,
     key: DataKey,
     _home: TempDir,
 }
 
-impl Both {
+impl TestFile {
     fn new() -> Self {
         let home = TempDir::new().unwrap();
         Self {
@@ -38,7 +38,7 @@ fn bytes(random: &mut fastrand::Rng, length_max: usize) -> Vec<u8> {
 #[test]
 fn it_behaves_like_a_plain_file_through_any_handles() {
     for seed in 0..60 {
-        let (mut random, both) = (fastrand::Rng::with_seed(seed), Both::new());
+        let (mut random, both) = (fastrand::Rng::with_seed(seed), TestFile::new());
         let scale = [40, 1500, 2 * PIECE][[0, 0, 1, 1, 1, 2][random.usize(..6)]];
         let paths = [both.stored.with_file_name("plain"), both.seen()];
         let mut handles = Vec::new();
@@ -79,7 +79,7 @@ fn it_behaves_like_a_plain_file_through_any_handles() {
 
 #[test]
 fn equal_content_is_stored_differently_in_each_place_and_file() {
-    let both = Both::new();
+    let both = TestFile::new();
     let paths = [both.seen(), both.seen().with_file_name("other")];
     let mut blocks = std::collections::HashSet::new();
     for path in paths {
@@ -94,7 +94,7 @@ fn equal_content_is_stored_differently_in_each_place_and_file() {
 fn torn_write_changes_no_byte_outside_of_it() {
     let mut random = fastrand::Rng::with_seed(2);
     for _ in 0..500 {
-        let (both, old) = (Both::new(), bytes(&mut random, 1500));
+        let (both, old) = (TestFile::new(), bytes(&mut random, 1500));
         both.seen().write(&old).unwrap();
         let mut torn = both.stored.read().unwrap();
         let (offset, new) = (random.usize(..=old.len()), bytes(&mut random, 1500));
@@ -126,7 +126,7 @@ fn file_whose_header_was_lost_has_zeros_before_and_after_a_write() {
         |header| header.chunks_mut(HEADER / 2).for_each(|copy| copy[20] ^= 1),
     ];
     for damage in damages {
-        let both = Both::new();
+        let both = TestFile::new();
         both.seen().write([7; 100]).unwrap();
         let mut stored = both.stored.read().unwrap();
         damage(&mut stored[..HEADER]);
@@ -140,7 +140,7 @@ fn file_whose_header_was_lost_has_zeros_before_and_after_a_write() {
 
 #[test]
 fn file_that_is_plain_or_of_another_key_is_not_opened_unless_it_is_emptied() {
-    let both = Both::new();
+    let both = TestFile::new();
     let other = EncryptedDisk::over(&both.stored, &DataKey::generate());
     let history = "TMHS".repeat(9999);
     for (writer, content) in [
@@ -159,7 +159,7 @@ fn file_that_is_plain_or_of_another_key_is_not_opened_unless_it_is_emptied() {
 
 #[test]
 fn read_beside_writes_to_the_same_block_sees_the_bytes_that_stay() {
-    let both = Both::new();
+    let both = TestFile::new();
     let (path, is_done) = (both.seen(), AtomicBool::new(false));
     path.write(*b"stays...").unwrap();
     std::thread::scope(|scope| {
@@ -178,7 +178,7 @@ fn read_beside_writes_to_the_same_block_sees_the_bytes_that_stay() {
 
 #[test]
 fn copy_is_readable_on_the_disk_that_it_was_made_on() {
-    let both = Both::new();
+    let both = TestFile::new();
     both.seen().write("content").unwrap();
     let plain = both.stored.with_file_name("plain");
     let other = EncryptedDisk::over(&plain.with_file_name("other"), &DataKey::generate());
@@ -198,9 +198,9 @@ fn file_and_wrapped_key_of_version_1_are_read() {
     );
     let keys = NodeKeys::parse(&"1".repeat(64)).unwrap();
     assert_eq!(keys.fingerprint(), wrapped.fingerprint());
-    let both = Both {
+    let both = TestFile {
         key: keys.unwrap_key(&wrapped).unwrap(),
-        ..Both::new()
+        ..TestFile::new()
     };
     both.stored
         .write(include_bytes!("../../testdata/file-1.bin"))

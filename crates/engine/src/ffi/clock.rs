@@ -9,7 +9,7 @@ use libsql_ffi as c;
 type Clock = unsafe extern "C" fn(*mut c::sqlite3_vfs, *mut c::sqlite3_int64) -> c_int;
 
 /// SQLite's own clock.
-static OWN: OnceLock<Clock> = OnceLock::new();
+static ORIGINAL: OnceLock<Clock> = OnceLock::new();
 
 thread_local! {
     static WAS_READ: Cell<bool> = const { Cell::new(false) };
@@ -30,7 +30,7 @@ pub(super) unsafe fn wrap() {
     if let Some(vfs) = unsafe { c::sqlite3_vfs_find(std::ptr::null()).as_mut() }
         && let Some(own) = vfs.xCurrentTimeInt64
     {
-        OWN.get_or_init(|| own);
+        ORIGINAL.get_or_init(|| own);
         vfs.xCurrentTimeInt64 = Some(now);
     }
 }
@@ -38,6 +38,7 @@ pub(super) unsafe fn wrap() {
 unsafe extern "C" fn now(vfs: *mut c::sqlite3_vfs, time: *mut c::sqlite3_int64) -> c_int {
     WAS_READ.set(true);
     // SAFETY: SQLite's arguments go to its own function unchanged.
-    OWN.get()
+    ORIGINAL
+        .get()
         .map_or(c::SQLITE_ERROR, |own| unsafe { own(vfs, time) })
 }

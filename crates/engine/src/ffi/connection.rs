@@ -30,21 +30,23 @@ use super::{function_call, like, math};
 use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
 use crate::read::read_queue::Cancellation;
-use crate::read::turns::TurnTaker;
+use crate::read::time_slices::TurnTaker;
 use crate::sql::authorizer::{Action, Guards, Policy, Refusal, StatementFacts, Verdict, judge};
 use crate::sql::regexp::pattern::Patterns;
 use crate::sql::{Vacuum, deletes_node};
 
 pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
-pub(crate) use self::memory_limit::{NoMemory, OwnMemory, has_much_left_over, refusal, refuse};
+pub(crate) use self::memory_limit::{
+    FunctionMemory, NoMemory, has_much_left_over, refusal, refuse,
+};
 pub(crate) use self::vectors::Block;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
 /// The deadline is checked once in this many steps of the virtual machine.
 const PROGRESS_STEPS: u32 = 400;
 /// Steps between deadline checks while other work waits for the statement. A point read takes fewer steps.
-const PROGRESS_STEPS_IN_HASTE: u32 = 50;
+const PROGRESS_STEPS_URGENT: u32 = 50;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup<'a> {
@@ -57,7 +59,7 @@ pub(crate) struct Setup<'a> {
 
 /// Why the progress handler interrupted a statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stopped {
+pub(crate) enum StopReason {
     /// The deadline passed, or the request was cancelled.
     Deadline,
     /// The limit on virtual machine steps was exceeded.
@@ -66,8 +68,8 @@ pub(crate) enum Stopped {
 
 /// A callback that is called periodically while statements run.
 #[derive(derive_more::Debug)]
-#[debug("Pulse")]
-struct Pulse(Box<dyn Fn() + Send>);
+#[debug("ProgressHook")]
+struct ProgressHook(Box<dyn Fn() + Send>);
 
 /// The state for a connection's callbacks. Its statements share it, so that it outlives them.
 #[derive(Debug, Default)]
@@ -97,9 +99,9 @@ pub(super) struct Context {
     steps_max: Cell<Option<u64>>,
     steps: Cell<u64>,
     /// Virtual machine steps between two calls of the progress handler.
-    look_every: Cell<u32>,
-    stopped: Cell<Option<Stopped>>,
-    pulse: OnceCell<Pulse>,
+    check_every: Cell<u32>,
+    stopped: Cell<Option<StopReason>>,
+    hook: OnceCell<ProgressHook>,
     reporter: OnceCell<load::Reporter>,
     /// SQLite closes its files with the last statement, so the VFS must last as long.
     vfs: RefCell<Option<Vfs>>,
@@ -237,14 +239,14 @@ impl Connection {
             ))?;
         }
         self.add_counters(context)?;
-        self.look_every(PROGRESS_STEPS);
+        self.check_every(PROGRESS_STEPS);
         self.limit(setup.limits);
         Ok(())
     }
 
     /// Sets after how many steps SQLite calls [`x_progress`].
-    fn look_every(&self, steps: u32) {
-        self.context.look_every.set(steps);
+    fn check_every(&self, steps: u32) {
+        self.context.check_every.set(steps);
         let context = Arc::as_ptr(&self.context).cast_mut().cast::<c_void>();
         let steps = steps.cast_signed();
         // SAFETY: the connection is open; the context lives as long as it and its statements.
@@ -304,28 +306,28 @@ impl Connection {
     }
 
     /// Compiles the first statement of `sql`. Returns it, or `None` for only whitespace and comments, and the bytes consumed. Set
-    /// `kept` if the statement will be reused.
+    /// `reused` if the statement will be reused.
     pub(crate) fn prepare(
         &self,
         sql: &CStr,
-        kept: bool,
+        reused: bool,
     ) -> Result<(Option<Prepared>, usize), Code> {
-        let (compiled, facts) = self.prepare_marked(sql, kept, StatementFacts::default());
+        let (compiled, facts) = self.prepare_with_facts(sql, reused, StatementFacts::default());
         compiled.map(|(prepared, used)| (prepared.map(|one| one.with(facts)), used))
     }
 
     /// Compiles a statement, adding the authorizer's findings to `facts`. Returns the facts even if compiling fails.
-    pub(crate) fn prepare_marked(
+    pub(crate) fn prepare_with_facts(
         &self,
         sql: &CStr,
-        kept: bool,
+        reused: bool,
         facts: StatementFacts,
     ) -> (Result<(Option<Prepared>, usize), Code>, StatementFacts) {
         let context = &self.context;
         context.begin_statement();
         context.enter();
         context.facts.replace(Some(facts));
-        let flags: c_uint = if kept { PERSISTENT } else { 0 };
+        let flags: c_uint = if reused { PERSISTENT } else { 0 };
         let mut statement = ptr::null_mut();
         let mut tail: *const c_char = ptr::null();
         let text = sql.as_ptr();
@@ -408,17 +410,17 @@ impl Connection {
     /// Sets whether other work waits for the statements that run from now on. If so, limits are checked more often.
     pub(crate) fn set_urgent(&self, is_awaited: bool) {
         let steps = if is_awaited {
-            PROGRESS_STEPS_IN_HASTE
+            PROGRESS_STEPS_URGENT
         } else {
             PROGRESS_STEPS
         };
-        if self.context.look_every.get() != steps {
-            self.look_every(steps);
+        if self.context.check_every.get() != steps {
+            self.check_every(steps);
         }
     }
 
     pub(crate) fn is_urgent(&self) -> bool {
-        self.context.look_every.get() == PROGRESS_STEPS_IN_HASTE
+        self.context.check_every.get() == PROGRESS_STEPS_URGENT
     }
 
     /// Sets the deadline and the step limit for the following statements.
@@ -432,7 +434,7 @@ impl Connection {
         }
     }
 
-    pub(crate) fn unbound(&self) {
+    pub(crate) fn clear_limits(&self) {
         self.context.deadline.set(None);
         self.context.steps_max.set(None);
         self.context.stopped.set(None);
@@ -451,18 +453,22 @@ impl Connection {
         self.context.turns.replace(turns);
     }
 
-    /// Calls `pulse` every [`PROGRESS_STEPS`] steps, on the thread that runs the statement. It can be set once.
-    pub(crate) fn set_pulse(&self, pulse: Box<dyn Fn() + Send>) {
-        let _ = self.context.pulse.set(Pulse(pulse));
+    /// Calls `hook` every [`PROGRESS_STEPS`] steps, on the thread that runs the statement. It can be set once.
+    pub(crate) fn set_progress_hook(&self, hook: Box<dyn Fn() + Send>) {
+        let _ = self.context.hook.set(ProgressHook(hook));
     }
 
     /// Counts a finished statement's steps, including those that the progress handler missed. Returns the limit that was exceeded, if any.
-    pub(crate) fn check_bounds(&self, steps_before: u64, statement_steps: u64) -> Option<Stopped> {
+    pub(crate) fn check_bounds(
+        &self,
+        steps_before: u64,
+        statement_steps: u64,
+    ) -> Option<StopReason> {
         let context = &self.context;
         // The progress handler's count may be higher: it includes nested statements that modules ran.
         let steps = steps_before.saturating_add(statement_steps);
         context.steps.set(steps.max(context.steps.get()));
-        context.passed()
+        context.exceeded_limit()
     }
 
     pub(crate) fn steps(&self) -> u64 {
@@ -470,7 +476,7 @@ impl Connection {
     }
 
     /// Why SQLite was interrupted since [`Connection::bound`]. Modules may report that as another error, or as none.
-    pub(crate) fn stopped(&self) -> Option<Stopped> {
+    pub(crate) fn stopped(&self) -> Option<StopReason> {
         self.context.stopped.get()
     }
 
@@ -560,7 +566,7 @@ impl Context {
     /// Runs `work` with the name of the connection's VFS, which is null for the default one.
     fn with_vfs<R>(&self, work: impl FnOnce(*const c_char) -> R) -> R {
         match &*self.vfs.borrow() {
-            Some(vfs) => vfs.named(work),
+            Some(vfs) => vfs.with_registered(work),
             None => work(ptr::null()),
         }
     }
@@ -595,20 +601,20 @@ impl Context {
         Ok(verdict)
     }
 
-    fn passed(&self) -> Option<Stopped> {
+    fn exceeded_limit(&self) -> Option<StopReason> {
         let stopped = if self
             .steps_max
             .get()
             .is_some_and(|max| self.steps.get() > max)
         {
-            Some(Stopped::Budget)
+            Some(StopReason::Budget)
         } else if self
             .deadline
             .get()
             .is_some_and(|deadline| Instant::now() >= deadline)
-            || self.is_to_end()
+            || self.is_cancelled()
         {
-            Some(Stopped::Deadline)
+            Some(StopReason::Deadline)
         } else {
             None
         };
@@ -618,7 +624,7 @@ impl Context {
         stopped
     }
 
-    fn is_to_end(&self) -> bool {
+    fn is_cancelled(&self) -> bool {
         let mut cancellation = self.cancellation.borrow_mut();
         cancellation.as_mut().is_some_and(Cancellation::is_due)
     }
@@ -634,8 +640,8 @@ unsafe extern "C" fn x_progress(context: *mut c_void) -> c_int {
     // SAFETY: `set_up` passed the connection's context, which the connection and every statement keep
     // alive; SQLite calls this on the thread that runs the statement.
     let context = unsafe { &*context.cast::<Context>() };
-    if let Some(Pulse(pulse)) = context.pulse.get()
-        && catch_unwind(AssertUnwindSafe(pulse)).is_err()
+    if let Some(ProgressHook(hook)) = context.hook.get()
+        && catch_unwind(AssertUnwindSafe(hook)).is_err()
     {
         return 1;
     }
@@ -643,7 +649,7 @@ unsafe extern "C" fn x_progress(context: *mut c_void) -> c_int {
         return 0;
     }
     let before = context.steps.get();
-    let steps = before.saturating_add(u64::from(context.look_every.get()));
+    let steps = before.saturating_add(u64::from(context.check_every.get()));
     context.steps.set(steps);
     if steps / load::REPORT_STEPS > before / load::REPORT_STEPS
         && let Some(reporter) = context.reporter.get()
@@ -653,7 +659,7 @@ unsafe extern "C" fn x_progress(context: *mut c_void) -> c_int {
     if let Some(turns) = &mut *context.turns.borrow_mut() {
         turns.pause_if_due();
     }
-    c_int::from(context.passed().is_some())
+    c_int::from(context.exceeded_limit().is_some())
 }
 
 unsafe extern "C" fn x_authorize(

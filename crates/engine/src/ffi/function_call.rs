@@ -117,7 +117,7 @@ pub(super) unsafe fn add_to(
 ///
 /// `connection` is open, and nobody else uses it.
 pub(super) unsafe fn attach<T: Any + Send>(connection: *mut c::sqlite3, attached: T) {
-    let kept = Box::into_raw(Box::<Kept>::new(Box::new(attached)));
+    let kept = Box::into_raw(Box::<AuxData>::new(Box::new(attached)));
     // SAFETY: SQLite copies the name, owns the box from here on, and passes it to `x_drop` once.
     unsafe { c::sqlite3_set_clientdata(connection, ATTACHED.as_ptr(), kept.cast(), Some(x_drop)) };
 }
@@ -129,7 +129,7 @@ impl Call<'_> {
         let kept = unsafe {
             let connection = c::sqlite3_context_db_handle(self.context);
             c::sqlite3_get_clientdata(connection, ATTACHED.as_ptr())
-                .cast::<Kept>()
+                .cast::<AuxData>()
                 .as_ref()
         };
         kept?.downcast_ref()
@@ -194,23 +194,23 @@ impl Call<'_> {
         usize::try_from(max).unwrap_or(0)
     }
 
-    /// Returns the value that [`Call::keep`] cached for argument `index`. SQLite keeps it only for constant arguments.
-    pub(super) fn kept<T: Any + Clone>(&self, index: usize) -> Option<T> {
+    /// Returns the value that [`Call::cache`] cached for argument `index`. SQLite keeps it only for constant arguments.
+    pub(super) fn cached<T: Any + Clone>(&self, index: usize) -> Option<T> {
         let index = c_int::try_from(index).ok()?;
-        // SAFETY: the pointer is null or comes from `keep`, and the value is cloned before SQLite can drop it.
+        // SAFETY: the pointer is null or comes from `cache`, and the value is cloned before SQLite can drop it.
         let kept = unsafe {
             let kept = c::sqlite3_get_auxdata(self.context, index);
-            kept.cast::<Kept>().as_ref()
+            kept.cast::<AuxData>().as_ref()
         };
         kept?.downcast_ref().cloned()
     }
 
     /// Caches a value derived from argument `index`, for the statement's next rows.
-    pub(super) fn keep<T: Any + Send>(&self, index: usize, made: T) {
+    pub(super) fn cache<T: Any + Send>(&self, index: usize, made: T) {
         let Ok(index) = c_int::try_from(index) else {
             return;
         };
-        let kept = Box::into_raw(Box::<Kept>::new(Box::new(made)));
+        let kept = Box::into_raw(Box::<AuxData>::new(Box::new(made)));
         // SAFETY: SQLite owns the box from here on, and passes it to `x_drop` once.
         unsafe { c::sqlite3_set_auxdata(self.context, index, kept.cast(), Some(x_drop)) };
     }
@@ -250,11 +250,11 @@ impl Call<'_> {
 }
 
 /// What SQLite keeps for a function between the rows of a statement.
-type Kept = Box<dyn Any + Send>;
+type AuxData = Box<dyn Any + Send>;
 
 unsafe extern "C" fn x_drop(kept: *mut c_void) {
-    // SAFETY: `Call::keep` or `attach` made the box, and SQLite gives it back once.
-    drop(unsafe { Box::from_raw(kept.cast::<Kept>()) });
+    // SAFETY: `Call::cache` or `attach` made the box, and SQLite gives it back once.
+    drop(unsafe { Box::from_raw(kept.cast::<AuxData>()) });
 }
 
 unsafe extern "C" fn x_call(

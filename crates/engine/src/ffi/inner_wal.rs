@@ -11,7 +11,7 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 use super::result_code::Code;
 use super::write_back::{begin_write_back, filled_pieces};
 use super::write_buffer::WriteBuffer;
-use super::write_hook::{DURABLE_SYNC, OwnFile, with_writes_diverted};
+use super::write_hook::{DURABLE_SYNC, OriginalFile, with_writes_diverted};
 use crate::files::wal_format::wal_bytes;
 
 /// Flags for `xFrames` and `xCheckpoint` that amount to `synchronous=NORMAL`: no sync at a commit, a
@@ -20,7 +20,7 @@ pub(super) const SYNC_NORMAL: c_int = DURABLE_SYNC << 2;
 /// The most pages per `xFrames` call. It limits the memory of the page list that SQLite needs.
 const FRAMES_AT_ONCE: usize = 16_384;
 /// How long to retry for the write lock while a reader holds it to reread the WAL header, and may be descheduled.
-const LOOK_MAX: Duration = Duration::from_secs(1);
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 const PAGE_SIZE_C: c_int = 4096;
 const _: () = assert!(PAGE_SIZE_C as usize == PAGE_SIZE);
 
@@ -156,7 +156,9 @@ impl InnerWal {
         let begun = Instant::now();
         loop {
             match Code::check(call!(self.xBeginWriteTransaction())) {
-                Err(Code(Code::BUSY)) if begun.elapsed() < LOOK_MAX => std::thread::yield_now(),
+                Err(Code(Code::BUSY)) if begun.elapsed() < LOCK_WAIT_MAX => {
+                    std::thread::yield_now()
+                }
                 done => return done,
             }
         }
@@ -253,7 +255,7 @@ impl InnerWal {
             ))
         };
         let mut gathered = WriteBuffer::new(pages.len());
-        let mut gather = |file: &OwnFile, bytes: &[u8], offset| {
+        let mut gather = |file: &OriginalFile, bytes: &[u8], offset| {
             gathered.add(bytes, offset, |bytes, offset| file.write(bytes, offset))
         };
         // SAFETY: the WAL object keeps the file open, and `&mut self` gives exclusive access.

@@ -7,7 +7,7 @@ use libsql_ffi as c;
 
 use tidemark_host::DiskPath;
 
-use super::plain_connection::Plain;
+use super::plain_connection::PlainConnection;
 use super::result_code::Code;
 use super::vfs::Vfs;
 use crate::files::sqlite_files::SqliteFiles;
@@ -24,12 +24,12 @@ pub(crate) fn check(path: &DiskPath, full: bool) -> Result<Vec<String>, Code> {
     let vfs = Vfs::new(&SqliteFiles::new(path.clone()))?;
     let flags = c::SQLITE_OPEN_READONLY | c::SQLITE_OPEN_URI;
     // SAFETY: `plain` is dropped before `vfs`.
-    let plain = vfs.named(|vfs| unsafe { Plain::open(&uri, flags, vfs) })?;
+    let plain = vfs.with_registered(|vfs| unsafe { PlainConnection::open(&uri, flags, vfs) })?;
     // Clients can use this pragma to write rows that violate a CHECK, so such rows are not corruption.
     plain.texts(c"PRAGMA ignore_check_constraints=1")?;
-    let mut complaints = plain.texts(pragma)?;
-    complaints.retain(|complaint| complaint != "ok");
-    Ok(complaints)
+    let mut problems = plain.texts(pragma)?;
+    problems.retain(|problem| problem != "ok");
+    Ok(problems)
 }
 
 /// Converts the path to a SQLite `file:` URI with `immutable=1`.

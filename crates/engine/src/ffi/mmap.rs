@@ -61,20 +61,20 @@ impl MappedText {
         Ok(checked.map(|()| Self(mapping)))
     }
 
-    /// Maps the file with each range in `stretches` replaced by `word` and spaces, keeping the line breaks. `word` must fit into
+    /// Maps the file with each range in `ranges` replaced by `word` and spaces, keeping the line breaks. `word` must fit into
     /// every range.
     pub(crate) fn without(
         file: &Arc<dyn StoredFile>,
-        stretches: Vec<Range<usize>>,
+        ranges: Vec<Range<usize>>,
         word: &'static str,
     ) -> io::Result<Self> {
         let Some(plain) = file.to_map() else {
-            return Mapping::paged(file, stretches, word).map(Self);
+            return Mapping::paged(file, ranges, word).map(Self);
         };
         // SAFETY: the caller ensures that the file does not change. Our changes do not reach the file.
         let mut map = unsafe { MmapOptions::new().map_copy(plain)? };
-        for stretch in stretches {
-            blank_out(&mut map[stretch], word);
+        for range in ranges {
+            blank_out(&mut map[range], word);
         }
         Ok(Self(Mapping::Changed(map)))
     }
@@ -88,20 +88,17 @@ impl MappedText {
 impl Mapping {
     fn paged(
         file: &Arc<dyn StoredFile>,
-        stretches: Vec<Range<usize>>,
+        ranges: Vec<Range<usize>>,
         word: &'static str,
     ) -> io::Result<Self> {
         let length = usize::try_from(file.size()?).map_err(io::Error::other)?;
         let file = Arc::clone(file);
         let source = move |chunk: &mut [u8], offset: usize| {
             file.fill_at(chunk, offset as u64)?;
-            for stretch in &stretches {
-                let (from, to) = (
-                    stretch.start.max(offset),
-                    stretch.end.min(offset + chunk.len()),
-                );
+            for range in &ranges {
+                let (from, to) = (range.start.max(offset), range.end.min(offset + chunk.len()));
                 if from < to {
-                    let rest = word.get(from - stretch.start..).unwrap_or_default();
+                    let rest = word.get(from - range.start..).unwrap_or_default();
                     blank_out(
                         &mut chunk[from - offset..to - offset],
                         &rest[..rest.len().min(to - from)],
@@ -123,9 +120,9 @@ impl Mapping {
 }
 
 /// See [`MappedText::without`].
-pub(crate) fn blank_out(stretch: &mut [u8], word: &str) {
-    for byte in stretch.iter_mut().filter(|byte| **byte != b'\n') {
+pub(crate) fn blank_out(range: &mut [u8], word: &str) {
+    for byte in range.iter_mut().filter(|byte| **byte != b'\n') {
         *byte = b' ';
     }
-    stretch[..word.len()].copy_from_slice(word.as_bytes());
+    range[..word.len()].copy_from_slice(word.as_bytes());
 }

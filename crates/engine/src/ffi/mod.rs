@@ -41,7 +41,8 @@ pub(crate) use c_string::tail;
 pub(crate) use clock::take_clock_was_read;
 pub use connection::caches_share_a_lock;
 pub(crate) use connection::{
-    Block, Connection, NoMemory, OwnMemory, Setup, Stopped, has_much_left_over, refusal, refuse,
+    Block, Connection, FunctionMemory, NoMemory, Setup, StopReason, has_much_left_over, refusal,
+    refuse,
 };
 pub(crate) use double_quotes::take_double_quoted_strings;
 pub(crate) use function_call::Failure;
@@ -51,7 +52,7 @@ pub(crate) use mmap::{MappedText, blank_out, map, unmap};
 pub use paged_view::CAN_MAP_ENCRYPTED_FILES;
 pub(crate) use paged_view::PagedView;
 pub(crate) use result_code::Code;
-pub(crate) use scratch_table::make_apart;
+pub(crate) use scratch_table::create_in_scratch;
 pub(crate) use statement::{Prepared, Step};
 pub(crate) use virtual_wal::{CheckpointCall, PageList, VirtualWal};
 pub(crate) use writable_schema::with_writable_schema;

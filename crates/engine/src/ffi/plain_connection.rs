@@ -12,9 +12,9 @@ use super::result_code::Code;
 
 /// An ordinary SQLite connection, closed when dropped.
 #[derive(Debug)]
-pub(super) struct Plain(*mut c::sqlite3);
+pub(super) struct PlainConnection(*mut c::sqlite3);
 
-impl Plain {
+impl PlainConnection {
     /// Opens the path, URI or `:memory:` in `name`. `vfs` is the name of a VFS, or null for the default one.
     ///
     /// # Safety
@@ -50,7 +50,7 @@ impl Plain {
     }
 }
 
-impl Drop for Plain {
+impl Drop for PlainConnection {
     fn drop(&mut self) {
         // SAFETY: `self` owns the handle. A null pointer is allowed.
         let _nothing_to_do = unsafe { c::sqlite3_close(self.0) };

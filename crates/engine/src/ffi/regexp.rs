@@ -75,7 +75,7 @@ fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
         return Ok(UNCHANGED);
     };
     let replacement = Replacement::new(replacement, call.value_bytes_max());
-    let mut made = String::new();
+    let mut output = String::new();
     // The end of the last match, and where the next search begins.
     let (mut copied, mut from) = (None, 0);
     while from <= text.len()
@@ -85,8 +85,8 @@ fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
         let Some(between) = text.get(copied.unwrap_or(0)..found.start()) else {
             return Ok(UNCHANGED); // `\K` in a lookbehind can make matches overlap
         };
-        made.push_str(between);
-        if !replacement.append(&groups, &mut made)? {
+        output.push_str(between);
+        if !replacement.append(&groups, &mut output)? {
             return Ok(UNCHANGED);
         }
         copied = Some(found.end());
@@ -96,14 +96,14 @@ fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
         }
     }
     Ok(copied.map_or(UNCHANGED, |copied| {
-        Outcome::Value(Value::Text(made + &text[copied..]))
+        Outcome::Value(Value::Text(output + &text[copied..]))
     }))
 }
 
 /// The pattern in the argument `index`, compiled for a search in `text`.
 fn compiled(call: &Call<'_>, index: usize, text: &[u8]) -> Result<Arc<Pattern>, Failure> {
     let ends_in_newline = text.ends_with(b"\n");
-    let kept = call.kept::<Arc<Pattern>>(index);
+    let kept = call.cached::<Arc<Pattern>>(index);
     if let Some(kept) = kept.filter(|kept| kept.suits(ends_in_newline)) {
         return Ok(kept);
     }
@@ -116,6 +116,6 @@ fn compiled(call: &Call<'_>, index: usize, text: &[u8]) -> Result<Arc<Pattern>, 
         Some((patterns, budget)) => patterns.get(budget, source, ends_in_newline)?,
         None => Arc::new(Pattern::compile(None, source, ends_in_newline)?),
     };
-    call.keep(index, Arc::clone(&pattern));
+    call.cache(index, Arc::clone(&pattern));
     Ok(pattern)
 }

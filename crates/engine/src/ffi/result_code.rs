@@ -44,7 +44,7 @@ impl Code {
     /// A corrupt virtual table is a statement error: clients can write garbage into the shadow tables of their full-text index. So is
     /// SQLITE_FULL: the row ids may have run out, or there is no space for a large transaction, none of which has reached the
     /// database.
-    pub(crate) fn is_machine(self) -> bool {
+    pub(crate) fn is_system_error(self) -> bool {
         matches!(
             self.primary(),
             Self::INTERNAL

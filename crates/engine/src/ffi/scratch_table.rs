@@ -4,12 +4,12 @@ use std::ffi::CStr;
 
 use libsql_ffi as c;
 
-use super::plain_connection::Plain;
+use super::plain_connection::PlainConnection;
 use super::result_code::Code;
 
 /// The shadow tables and column count of a virtual table.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Made {
+pub(crate) struct VtabLayout {
     /// The name and the CREATE statement of each shadow table.
     pub(crate) tables: Vec<(String, String)>,
     /// Columns, without those that are hidden.
@@ -17,18 +17,19 @@ pub(crate) struct Made {
 }
 
 /// Runs an already authorized `CREATE VIRTUAL TABLE` in a scratch database. An error is SQLite's message.
-pub(crate) fn make_apart(sql: &CStr) -> Result<Made, String> {
+pub(crate) fn create_in_scratch(sql: &CStr) -> Result<VtabLayout, String> {
     let flags = c::SQLITE_OPEN_READWRITE | c::SQLITE_OPEN_MEMORY;
     let failed = |code: Code| code.name().to_owned();
     // SAFETY: the default VFS is a static.
-    let plain = unsafe { Plain::open(c":memory:", flags, std::ptr::null()) }.map_err(failed)?;
+    let plain =
+        unsafe { PlainConnection::open(c":memory:", flags, std::ptr::null()) }.map_err(failed)?;
     plain.texts(sql).map_err(|_| plain.message())?;
     let tables = c"SELECT name, sql FROM sqlite_schema WHERE rootpage > 0 AND sql NOT NULL";
     let tables = plain.texts(tables).map_err(failed)?;
     let columns = c"SELECT count(*) FROM sqlite_schema AS s, pragma_table_xinfo(s.name) AS x
                     WHERE s.rootpage = 0 AND x.hidden = 0";
     let columns = plain.texts(columns).map_err(failed)?;
-    Ok(Made {
+    Ok(VtabLayout {
         tables: tables
             .chunks_exact(2)
             .map(|table| (table[0].clone(), table[1].clone()))

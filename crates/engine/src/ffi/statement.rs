@@ -56,7 +56,7 @@ impl Prepared {
         &self.facts
     }
 
-    pub(crate) fn marks_mut(&mut self) -> &mut StatementFacts {
+    pub(crate) fn facts_mut(&mut self) -> &mut StatementFacts {
         &mut self.facts
     }
 

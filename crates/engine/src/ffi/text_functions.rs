@@ -43,13 +43,13 @@ fn unistr(call: &Call<'_>) -> Result<Outcome, Failure> {
     let Some(mut rest) = call.bytes(0)? else {
         return Ok(Outcome::Value(Value::Null));
     };
-    let mut made = Vec::with_capacity(rest.len());
+    let mut output = Vec::with_capacity(rest.len());
     while let Some(escape) = rest.iter().position(|byte| *byte == b'\\') {
-        made.extend_from_slice(&rest[..escape]);
+        output.extend_from_slice(&rest[..escape]);
         rest = &rest[escape + 1..];
         let (mark, digits) = match rest.first() {
             Some(b'\\') => {
-                made.push(b'\\');
+                output.push(b'\\');
                 rest = &rest[1..];
                 continue;
             }
@@ -60,13 +60,13 @@ fn unistr(call: &Call<'_>) -> Result<Outcome, Failure> {
         };
         let code = rest.get(mark..mark + digits).and_then(hexadecimal);
         push(
-            &mut made,
+            &mut output,
             code.ok_or_else(|| Failure::Message("invalid Unicode escape".to_owned()))?,
         );
         rest = &rest[mark + digits..];
     }
-    made.extend_from_slice(rest);
-    Ok(Outcome::Text(made))
+    output.extend_from_slice(rest);
+    Ok(Outcome::Text(output))
 }
 
 fn hexadecimal(digits: &[u8]) -> Option<u32> {
@@ -76,16 +76,16 @@ fn hexadecimal(digits: &[u8]) -> Option<u32> {
 }
 
 /// Appends `code` as UTF-8. An invalid code point, such as a lone surrogate, is encoded as SQLite encodes it.
-fn push(made: &mut Vec<u8>, code: u32) {
+fn push(output: &mut Vec<u8>, code: u32) {
     if let Some(character) = char::from_u32(code) {
-        made.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        output.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         return;
     }
     let bits = |shift: u32, mask: u32| ((code >> shift) & mask).to_le_bytes()[0];
     if code < 0x1_0000 {
-        made.push(0xe0 | bits(12, 0x0f));
+        output.push(0xe0 | bits(12, 0x0f));
     } else {
-        made.extend([0xf0 | bits(18, 0x07), 0x80 | bits(12, 0x3f)]);
+        output.extend([0xf0 | bits(18, 0x07), 0x80 | bits(12, 0x3f)]);
     }
-    made.extend([0x80 | bits(6, 0x3f), 0x80 | bits(0, 0x3f)]);
+    output.extend([0x80 | bits(6, 0x3f), 0x80 | bits(0, 0x3f)]);
 }

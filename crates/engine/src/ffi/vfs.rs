@@ -32,7 +32,7 @@ pub(super) struct Vfs {
     _files: Arc<SqliteFiles>,
 }
 
-// SAFETY: `raw` changes only in `named`, under SQLite's lock. It points to `name` and the files, which any thread may use.
+// SAFETY: `raw` changes only in `with_registered`, under SQLite's lock. It points to `name` and the files, which any thread may use.
 unsafe impl Send for Vfs {}
 
 impl Vfs {
@@ -81,17 +81,17 @@ impl Vfs {
     /// Registers this VFS while `work` runs, and passes it the VFS's name. Opening and attaching look a VFS up by name.
     ///
     /// The lookup is linear, so a node with thousands of connections must not keep them all registered.
-    pub(super) fn named<R>(&self, work: impl FnOnce(*const c_char) -> R) -> R {
-        struct Listed(*mut c::sqlite3_vfs);
+    pub(super) fn with_registered<R>(&self, work: impl FnOnce(*const c_char) -> R) -> R {
+        struct Registration(*mut c::sqlite3_vfs);
 
-        impl Drop for Listed {
+        impl Drop for Registration {
             fn drop(&mut self) {
                 // SAFETY: the VFS is still borrowed. An open connection keeps its pointer, and needs no registration.
                 unsafe { c::sqlite3_vfs_unregister(self.0) };
             }
         }
 
-        let listed = Listed(self.raw.get());
+        let listed = Registration(self.raw.get());
         // SAFETY: the VFS does not move, and is unregistered before the borrow ends.
         unsafe { c::sqlite3_vfs_register(listed.0, 0) };
         work(self.name.as_ptr())
@@ -99,7 +99,7 @@ impl Vfs {
 }
 
 /// Turns the outcome of a callback into SQLite's code.
-fn answer(work: impl FnOnce() -> Result<(), c_int>) -> c_int {
+fn to_result_code(work: impl FnOnce() -> Result<(), c_int>) -> c_int {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(outcome) => outcome.err().unwrap_or(c::SQLITE_OK),
         Err(_panic) => c::SQLITE_IOERR,
@@ -134,7 +134,7 @@ unsafe extern "C" fn x_open(
     };
     // SAFETY: SQLite passes our VFS, a name or null, and `szOsFile` bytes, aligned to eight. It closes a file only if that
     // has methods, and before its connection is gone.
-    answer(|| unsafe {
+    to_result_code(|| unsafe {
         (*file).pMethods = ptr::null();
         let files = (*vfs).pAppData.cast::<SqliteFiles>().cast_const();
         let path = (!name.is_null()).then(|| path(vfs, name));
@@ -159,7 +159,7 @@ unsafe extern "C" fn x_open(
 }
 
 unsafe extern "C" fn x_delete(vfs: *mut c::sqlite3_vfs, name: *const c_char, sync: c_int) -> c_int {
-    answer(|| {
+    to_result_code(|| {
         // SAFETY: SQLite passes our VFS and a name.
         let path = unsafe { path(vfs, name) };
         match path.remove_file() {
@@ -180,7 +180,7 @@ unsafe extern "C" fn x_access(
     _question: c_int,
     exists: *mut c_int,
 ) -> c_int {
-    answer(|| {
+    to_result_code(|| {
         // SAFETY: SQLite passes our VFS, a name, and a valid out-pointer.
         unsafe { *exists = c_int::from(path(vfs, name).size().is_ok_and(|size| size > 0)) };
         Ok(())
@@ -221,9 +221,9 @@ mod tests {
 
     /// A disk that records the directories in which temporary files are created.
     #[derive(Default)]
-    struct Noting(Mutex<Vec<PathBuf>>);
+    struct RecordingDisk(Mutex<Vec<PathBuf>>);
 
-    impl Disk for Noting {
+    impl Disk for RecordingDisk {
         fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
             self.0.lock().expect("no panic").push(directory.to_owned());
             SystemDisk.temporary_file(directory)
@@ -261,7 +261,10 @@ mod tests {
     /// In a container `/tmp` may be in memory, so a sort that spilled there would bypass the memory limit.
     #[test]
     fn a_large_sort_spills_onto_the_disk_beside_the_directory_of_its_database() {
-        let (home, disk) = (TempDir::new().expect("made"), Arc::new(Noting::default()));
+        let (home, disk) = (
+            TempDir::new().expect("made"),
+            Arc::new(RecordingDisk::default()),
+        );
         let directory = DiskPath::new(disk.clone(), home.path().join("database").to_path_buf());
         directory.create_dir().expect("made");
         let files = SqliteFiles::new(crate::files::main_path(&directory));

@@ -42,14 +42,14 @@ pub(crate) fn with_writable_schema<R>(
     let worked = connection
         .run_internal(c"PRAGMA writable_schema=1")
         .map(|()| work());
-    let read_anew = count_change(connection)
+    let read_anew = bump_schema_version(connection)
         .and_then(|()| connection.run_internal(c"PRAGMA writable_schema=RESET"));
     connection.run_internal(c"SELECT tidemark_defensive(1)")?;
     read_anew.and(worked)
 }
 
 /// Increments `schema_version`, so that other connections reload the schema.
-fn count_change(connection: &Connection) -> Result<(), Code> {
+fn bump_schema_version(connection: &Connection) -> Result<(), Code> {
     let mut version = connection.prepare_internal(c"PRAGMA schema_version")?;
     version.step()?;
     let next = version.integer(0).wrapping_add(1);

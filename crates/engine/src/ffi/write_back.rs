@@ -15,22 +15,22 @@ use libsql_ffi as c;
 use tidemark_host::DiskFile;
 
 use super::result_code::Code;
-use super::write_hook::{OwnFile, with_writes_diverted};
+use super::write_hook::{OriginalFile, with_writes_diverted};
 
 /// Bytes written between two syncs of a large file.
 pub(crate) const STEP_BYTES: usize = 1 << 20;
 /// Bytes per writeback call, which is cheaper than a sync. They take a millisecond at 250 MB/s.
-const BACK_BYTES: usize = 256 << 10;
+const WRITE_BACK_BYTES: usize = 256 << 10;
 
 /// Writes a file's dirty data back in small steps, so that the next sync is short. Only that sync makes the data durable.
 pub fn write_back(file: &DiskFile) -> io::Result<()> {
     let length = usize::try_from(file.size()?).unwrap_or(usize::MAX);
-    if length <= BACK_BYTES {
+    if length <= WRITE_BACK_BYTES {
         return Ok(());
     }
     (0..length)
-        .step_by(BACK_BYTES)
-        .try_for_each(|offset| end_write_back(file, offset..offset + BACK_BYTES))
+        .step_by(WRITE_BACK_BYTES)
+        .try_for_each(|offset| end_write_back(file, offset..offset + WRITE_BACK_BYTES))
 }
 
 /// Writes back a byte range of the file, and waits until that is done.
@@ -58,7 +58,7 @@ pub(crate) fn end_write_back(_file: &DiskFile, _bytes: Range<usize>) -> io::Resu
 
 /// Returns the aligned blocks that an append has completed. `None` if there are none, or enough to fill the disk's queue.
 pub(super) fn filled_pieces(written: Range<usize>) -> Option<Range<usize>> {
-    let piece = |offset: usize| offset - offset % BACK_BYTES;
+    let piece = |offset: usize| offset - offset % WRITE_BACK_BYTES;
     let filled = piece(written.start)..piece(written.end);
     (!filled.is_empty() && filled.len() <= STEP_BYTES).then_some(filled)
 }
@@ -94,7 +94,7 @@ pub(super) unsafe fn synced_in_steps<R>(
     work: impl FnOnce() -> R,
 ) -> R {
     let mut unsynced = 0;
-    let mut write = |file: &OwnFile, bytes: &[u8], offset| {
+    let mut write = |file: &OriginalFile, bytes: &[u8], offset| {
         check(bytes, offset)?;
         file.write(bytes, offset)?;
         unsynced += bytes.len();
@@ -120,7 +120,8 @@ mod tests {
     fn small_writes_hand_over_each_full_piece_once_and_a_large_one_nothing() {
         let writes = (0..1000).map(|frame| frame * 4120..(frame + 1) * 4120);
         let pieces: Vec<_> = writes.filter_map(filled_pieces).collect();
-        let full = (0..4_120_000 / BACK_BYTES).map(|at| at * BACK_BYTES..(at + 1) * BACK_BYTES);
+        let full = (0..4_120_000 / WRITE_BACK_BYTES)
+            .map(|at| at * WRITE_BACK_BYTES..(at + 1) * WRITE_BACK_BYTES);
         assert_eq!(pieces, full.collect::<Vec<_>>());
         assert_eq!(filled_pieces(0..2 * STEP_BYTES), None);
     }

@@ -12,12 +12,12 @@ use super::result_code::Code;
 pub(super) const DURABLE_SYNC: c_int = c::SQLITE_SYNC_FULL;
 
 /// A SQLite file with its original I/O methods.
-pub(super) struct OwnFile {
+pub(super) struct OriginalFile {
     file: *mut c::sqlite3_file,
     methods: *const c::sqlite3_io_methods,
 }
 
-impl OwnFile {
+impl OriginalFile {
     pub(super) fn write(&self, bytes: &[u8], offset: i64) -> Result<(), Code> {
         let length = c_int::try_from(bytes.len()).map_err(|_| Code(Code::MISUSE))?;
         // SAFETY: the file is open as long as this is lent, and its methods are a constant of its VFS.
@@ -37,17 +37,17 @@ impl OwnFile {
 }
 
 /// A closure that handles a file's writes. It gets the bytes and their offset.
-pub(super) type Write<'w> = &'w mut dyn FnMut(&OwnFile, &[u8], i64) -> Result<(), Code>;
+pub(super) type Write<'w> = &'w mut dyn FnMut(&OriginalFile, &[u8], i64) -> Result<(), Code>;
 
 /// A file's method table with `xWrite` replaced. SQLite sees only the first field.
 #[repr(C)]
-struct Diverted<'w> {
+struct HookedFile<'w> {
     methods: c::sqlite3_io_methods,
-    own: OwnFile,
+    own: OriginalFile,
     write: RefCell<Write<'w>>,
 }
 
-impl Drop for Diverted<'_> {
+impl Drop for HookedFile<'_> {
     fn drop(&mut self) {
         // SAFETY: the file is still open, by the contract of `with_writes_diverted`.
         unsafe { (*self.own.file).pMethods = self.own.methods };
@@ -66,12 +66,12 @@ pub(super) unsafe fn with_writes_diverted<R>(
     // SAFETY: by this function's contract. `diverted` stays in place until it has put the file's own methods back.
     unsafe {
         let methods = (*file).pMethods;
-        let diverted = Diverted {
+        let diverted = HookedFile {
             methods: c::sqlite3_io_methods {
                 xWrite: Some(x_write),
                 ..*methods
             },
-            own: OwnFile { file, methods },
+            own: OriginalFile { file, methods },
             write: RefCell::new(write),
         };
         (*file).pMethods = (&raw const diverted).cast();
@@ -91,7 +91,7 @@ unsafe extern "C" fn x_write(
     // SAFETY: `with_writes_diverted` put these methods there, and waits for the call that uses them. SQLite lends `length` bytes.
     let (diverted, bytes) = unsafe {
         let bytes = std::slice::from_raw_parts(from.cast(), length);
-        (&*(*file).pMethods.cast::<Diverted<'_>>(), bytes)
+        (&*(*file).pMethods.cast::<HookedFile<'_>>(), bytes)
     };
     let write = || diverted.write.borrow_mut()(&diverted.own, bytes, offset);
     match catch_unwind(AssertUnwindSafe(write)) {

@@ -42,7 +42,7 @@ const HEADER_BYTES: usize = 40;
 const HASH_BYTES: usize = 8;
 const CHANGE_BYTES: usize = 12;
 /// Entries that are read or written in one call.
-const AT_ONCE: u32 = 16_384;
+const BATCH: u32 = 16_384;
 
 /// The stored hashes of an open database. It keeps no file handle.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub(crate) struct HashFile {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Header {
-    needs: Needs,
+    valid_if: ValidIf,
     pages: u32,
     /// The number of hashes in the table after the header, which starts with page 1.
     table_count: u32,
@@ -66,7 +66,7 @@ struct Header {
 
 /// The condition on `main.db` or its WAL under which the stored hashes are valid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Needs {
+enum ValidIf {
     /// `main.db` was last modified at this second and nanosecond.
     Modified(i64, u32),
     /// The WAL has these frames.
@@ -86,7 +86,7 @@ pub fn opens_quickly(directory: &DiskPath) -> bool {
         .is_none_or(|main| {
             let file = directory.join(HASHES).open().ok();
             let header = file.and_then(|mut file| Header::read(&mut file));
-            header.is_some_and(|header| header.needs == Needs::unchanged(&main))
+            header.is_some_and(|header| header.valid_if == ValidIf::unchanged(&main))
         })
 }
 
@@ -102,13 +102,13 @@ impl HashFile {
     pub(crate) fn load(directory: &DiskPath, wal: WalKey) -> Option<(Self, PageHashes)> {
         let mut file = directory.join(HASHES).open().ok()?;
         let header = Header::read(&mut file)?;
-        let counts = match header.needs {
-            Needs::Wal(needed) => needed.is_within(wal),
-            Needs::Modified(..) => {
-                header.needs == Needs::unchanged(&main_path(directory).metadata().ok()?)
+        let is_valid = match header.valid_if {
+            ValidIf::Wal(needed) => needed.is_within(wal),
+            ValidIf::Modified(..) => {
+                header.valid_if == ValidIf::unchanged(&main_path(directory).metadata().ok()?)
             }
         };
-        if !counts || header.end() > file.size().ok()? {
+        if !is_valid || header.end() > file.size().ok()? {
             return None;
         }
         let hashes = header.read_hashes(&mut file)?;
@@ -133,9 +133,9 @@ impl HashFile {
                 // The hashes must not be ahead of what is durable.
                 this.directory.join(WAL).open()?.sync_data()?;
             }
-            let needs = wal.map_or_else(|| Needs::unchanged(main), Needs::Wal);
+            let valid_if = wal.map_or_else(|| ValidIf::unchanged(main), ValidIf::Wal);
             let pages = u32::try_from(hashes.len()).map_err(io::Error::other)?;
-            this.write_table(needs, pages, |skipped, into| {
+            this.write_table(valid_if, pages, |skipped, into| {
                 into.copy_from_slice(&hashes[skipped as usize..][..into.len()]);
             })
         });
@@ -148,8 +148,8 @@ impl HashFile {
             return Ok(UnsyncedHeader(None));
         };
         // Keep the old condition if the WAL restarted before `after_copy` ran: the new WAL does not cover all changes.
-        if !matches!(header.needs, Needs::Wal(needed) if !needed.is_within(wal)) {
-            header.needs = Needs::Wal(wal);
+        if !matches!(header.valid_if, ValidIf::Wal(needed) if !needed.is_within(wal)) {
+            header.valid_if = ValidIf::Wal(wal);
         }
         let file = match path.open_with(Mode::WRITE) {
             // A reader found damage and removed the hash file.
@@ -168,20 +168,21 @@ impl HashFile {
     pub(crate) fn after_copy(&mut self, known: &KnownHashes, version: Version) {
         self.update(|this, main| {
             let pages = u32::try_from(main.size / PAGE_SIZE as u64).map_err(io::Error::other)?;
-            let (needs, changes) = (Needs::unchanged(main), known.take_changed(version, pages));
+            let (valid_if, changes) =
+                (ValidIf::unchanged(main), known.take_changed(version, pages));
             match this.header {
-                Some(old) if changes.is_empty() && old.needs == needs => Ok(old),
+                Some(old) if changes.is_empty() && old.valid_if == valid_if => Ok(old),
                 Some(old) if old.change_count as usize + changes.len() <= pages as usize / 2 => {
                     this.append(
                         Header {
-                            needs,
+                            valid_if,
                             pages,
                             ..old
                         },
                         &changes,
                     )
                 }
-                _ => this.write_table(needs, pages, |skipped, into| {
+                _ => this.write_table(valid_if, pages, |skipped, into| {
                     known.read().copy_at(version, skipped, into);
                 }),
             }
@@ -206,20 +207,20 @@ impl HashFile {
     /// Writes a new hash file. `fill` gets the number of pages to skip, and a buffer for the next hashes.
     fn write_table(
         &self,
-        needs: Needs,
+        valid_if: ValidIf,
         pages: u32,
         fill: impl Fn(u32, &mut [u64]),
     ) -> io::Result<Header> {
         let file = self.directory.join(HASHES).create()?;
         let mut header = Header {
-            needs,
+            valid_if,
             pages,
             table_count: 0,
             change_count: 0,
             crc: 0,
         };
         while header.table_count < pages {
-            let count = AT_ONCE.min(pages - header.table_count);
+            let count = BATCH.min(pages - header.table_count);
             let mut hashes = vec![0; count as usize];
             fill(header.table_count, &mut hashes);
             let bytes: Vec<_> = hashes.into_iter().map(u64::to_le_bytes).collect();
@@ -256,7 +257,7 @@ impl UnsyncedHeader {
     }
 }
 
-impl Needs {
+impl ValidIf {
     fn unchanged(main: &Metadata) -> Self {
         Self::Modified(main.modified.0, main.modified.1)
     }
@@ -279,9 +280,9 @@ impl Header {
 
     fn write(&self, file: &DiskFile) -> io::Result<()> {
         let mut bytes = MAGIC_AND_VERSION.to_vec();
-        let (kind, long, short) = match self.needs {
-            Needs::Modified(seconds, nanoseconds) => (0, seconds.to_le_bytes(), nanoseconds),
-            Needs::Wal(wal) => (1, wal.salt(), wal.frames()),
+        let (kind, long, short) = match self.valid_if {
+            ValidIf::Modified(seconds, nanoseconds) => (0, seconds.to_le_bytes(), nanoseconds),
+            ValidIf::Wal(wal) => (1, wal.salt(), wal.frames()),
         };
         bytes.put_u16_le(kind);
         bytes.put_slice(&long);
@@ -303,9 +304,9 @@ impl Header {
         file.read_exact(&mut bytes).ok()?;
         let mut rest = bytes.strip_prefix(&MAGIC_AND_VERSION)?;
         let header = Self {
-            needs: match (rest.get_u16_le(), rest.get_i64_le(), rest.get_u32_le()) {
-                (0, seconds, nanoseconds) => Needs::Modified(seconds, nanoseconds),
-                (1, salt, frames) => Needs::Wal(WalKey::new(salt.to_le_bytes(), frames)),
+            valid_if: match (rest.get_u16_le(), rest.get_i64_le(), rest.get_u32_le()) {
+                (0, seconds, nanoseconds) => ValidIf::Modified(seconds, nanoseconds),
+                (1, salt, frames) => ValidIf::Wal(WalKey::new(salt.to_le_bytes(), frames)),
                 _ => return None,
             },
             pages: rest.get_u32_le(),
@@ -341,9 +342,9 @@ fn read_entries<const BYTES: usize>(
     crc: &mut crc32fast::Hasher,
     mut take: impl FnMut(&[u8; BYTES]),
 ) -> Option<()> {
-    let mut buffer = vec![[0; BYTES]; AT_ONCE.min(count) as usize];
-    for done in (0..count).step_by(AT_ONCE as usize) {
-        let entries = &mut buffer[..AT_ONCE.min(count - done) as usize];
+    let mut buffer = vec![[0; BYTES]; BATCH.min(count) as usize];
+    for done in (0..count).step_by(BATCH as usize) {
+        let entries = &mut buffer[..BATCH.min(count - done) as usize];
         file.read_exact(entries.as_flattened_mut()).ok()?;
         crc.update(entries.as_flattened());
         entries.iter().for_each(&mut take);
@@ -375,7 +376,7 @@ mod tests {
     fn golden_file_of_version_1_is_read_and_written_the_same() {
         let home = TempDir::new().unwrap();
         let file = HashFile::absent(home.path());
-        let table = file.write_table(Needs::Wal(wal()), 3, |_, into| {
+        let table = file.write_table(ValidIf::Wal(wal()), 3, |_, into| {
             into.copy_from_slice(&[10, 20, 30])
         });
         let header = Header {

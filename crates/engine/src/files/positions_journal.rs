@@ -52,7 +52,7 @@ pub(crate) struct Journal {
 }
 
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct OpenedJournal {
     pub(crate) journal: Journal,
     /// All entries, oldest first; never empty.
     pub(crate) entries: Vec<Position>,
@@ -78,7 +78,10 @@ impl Journal {
     }
 
     /// Opens the journal and truncates a damaged tail. Returns `None` if it is missing or has no valid entry.
-    pub(crate) fn open(directory: &DiskPath, id: LocalId) -> Result<Option<Found>, OpenError> {
+    pub(crate) fn open(
+        directory: &DiskPath,
+        id: LocalId,
+    ) -> Result<Option<OpenedJournal>, OpenError> {
         let path = directory.join(POSITIONS);
         let opened = path.open_with(Mode::APPEND);
         let mut file = match opened {
@@ -101,7 +104,7 @@ impl Journal {
                 .map_err(at("cut the damaged tail of", &path))?;
         }
         let directory = directory.to_owned();
-        Ok(Some(Found {
+        Ok(Some(OpenedJournal {
             journal: Self {
                 directory,
                 path,
@@ -169,25 +172,25 @@ const FINDINGS_MAX: usize = 20;
 
 /// The result of inspecting a journal: its valid entries and its problems.
 #[derive(Debug)]
-pub(crate) struct Survey {
+pub(crate) struct JournalReport {
     /// The intact entries, oldest first.
     pub(crate) entries: Vec<Position>,
     /// Each problem's offset, found and expected values, and whether a crash can explain it.
-    wrong: Vec<(usize, String, String, bool)>,
+    problems: Vec<(usize, String, String, bool)>,
 }
 
 /// Inspects the bytes of a database's journal, continuing past damaged entries.
-pub(crate) fn survey(id: LocalId, bytes: &[u8]) -> Survey {
-    let mut survey = Survey {
+pub(crate) fn survey(id: LocalId, bytes: &[u8]) -> JournalReport {
+    let mut survey = JournalReport {
         entries: Vec::new(),
-        wrong: Vec::new(),
+        problems: Vec::new(),
     };
     let header = encode(id, &crate::files::genesis::position());
     let header = &header[..HEADER_BYTES];
     if bytes.get(..HEADER_BYTES) != Some(header) {
         let found = bytes.get(..HEADER_BYTES).unwrap_or(bytes);
-        let wrong = (0, format!("{found:02x?}"), format!("{header:02x?}"), false);
-        survey.wrong.push(wrong);
+        let problems = (0, format!("{found:02x?}"), format!("{header:02x?}"), false);
+        survey.problems.push(problems);
     }
     let entries = bytes.get(HEADER_BYTES..).unwrap_or_default();
     for (index, entry) in entries.chunks(ENTRY_BYTES).enumerate() {
@@ -198,23 +201,23 @@ pub(crate) fn survey(id: LocalId, bytes: &[u8]) -> Survey {
         } else if entry.len() < ENTRY_BYTES || rest.iter().all(|byte| *byte == 0) {
             let found = format!("{} bytes", rest.len());
             let expected = format!("an entry of {ENTRY_BYTES} bytes");
-            survey.wrong.push((offset, found, expected, true));
+            survey.problems.push((offset, found, expected, true));
             break;
         } else {
             let found = format!("entry {index} with CRC {:02x?}", &entry[20..]);
             let crc = crc32fast::hash(&entry[..20]).to_le_bytes();
             survey
-                .wrong
+                .problems
                 .push((offset, found, format!("CRC {crc:02x?}"), false));
         }
     }
     survey
 }
 
-impl Survey {
+impl JournalReport {
     /// Returns the problems as findings about the file at `path`.
     pub(crate) fn findings(&self, path: &DiskPath) -> impl Iterator<Item = Finding> {
-        self.wrong
+        self.problems
             .iter()
             .take(FINDINGS_MAX)
             .map(move |(offset, found, expected, torn)| {

@@ -82,7 +82,7 @@ impl Drop for Spill {
         };
         let file = self.file.clone();
         let touched = self.touched;
-        files::apart(move || {
+        files::in_background(move || {
             match map {
                 View::Plain(map) => unmap(map, touched),
                 View::Encrypted(view) => drop(view),

@@ -50,10 +50,10 @@ impl SqlFile {
     /// See [`MappedText::without`].
     pub(crate) fn without(
         &self,
-        stretches: Vec<Range<usize>>,
+        ranges: Vec<Range<usize>>,
         word: &'static str,
     ) -> io::Result<MappedText> {
-        MappedText::without(&self.file, stretches, word)
+        MappedText::without(&self.file, ranges, word)
     }
 }
 
@@ -83,12 +83,12 @@ mod tests {
             let text = "one line\n".repeat(20_000);
             let file = open(directory, text.as_bytes()).expect("text");
             for start in (65_536 - 12..65_538).chain([0]) {
-                let stretches = vec![start..start + 10, 70_000..170_000];
+                let ranges = vec![start..start + 10, 70_000..170_000];
                 let mut expected = text.clone().into_bytes();
-                for stretch in stretches.clone() {
+                for stretch in ranges.clone() {
                     crate::ffi::blank_out(&mut expected[stretch], "word");
                 }
-                let without = file.without(stretches, "word").expect("mapped");
+                let without = file.without(ranges, "word").expect("mapped");
                 assert!(without.text().as_bytes() == expected, "from {start}");
             }
             assert!(file.text() == text);

@@ -94,14 +94,19 @@ pub(crate) struct Locks {
 
 /// The locks of one connection, a bit for each.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct HeldLocks {
     shared: u16,
     exclusive: u16,
 }
 
 impl Locks {
     /// Takes all of these locks, or none if another connection is in the way.
-    pub(crate) fn take(&mut self, held: &mut Held, locks: Range<usize>, exclusive: bool) -> bool {
+    pub(crate) fn take(
+        &mut self,
+        held: &mut HeldLocks,
+        locks: Range<usize>,
+        exclusive: bool,
+    ) -> bool {
         let bits = bits(&locks);
         if self.exclusive & !held.exclusive & bits != 0 {
             return false;
@@ -122,7 +127,7 @@ impl Locks {
         true
     }
 
-    pub(crate) fn release(&mut self, held: &mut Held, locks: Range<usize>) {
+    pub(crate) fn release(&mut self, held: &mut HeldLocks, locks: Range<usize>) {
         let bits = bits(&locks);
         locks.for_each(|lock| self.sharers[lock] -= held.shares(lock));
         self.exclusive &= !(held.exclusive & bits);
@@ -131,7 +136,7 @@ impl Locks {
     }
 }
 
-impl Held {
+impl HeldLocks {
     fn shares(&self, lock: usize) -> u32 {
         u32::from((self.shared >> lock) & 1)
     }
@@ -148,7 +153,7 @@ mod tests {
     #[test]
     fn a_lock_is_shared_by_many_or_held_by_one_and_a_refusal_takes_nothing() {
         let mut locks = Locks::default();
-        let [mut one, mut other] = <[Held; 2]>::default();
+        let [mut one, mut other] = <[HeldLocks; 2]>::default();
         assert!(locks.take(&mut one, 4..5, false) && locks.take(&mut one, 4..5, false));
         assert!(locks.take(&mut other, 4..5, false));
         assert!(!locks.take(&mut other, 3..8, true));

@@ -8,7 +8,7 @@ use tidemark_protocol::{LocalId, PAGE_SIZE, Position};
 use crate::files::genesis;
 use crate::files::hash_file::opens_quickly;
 use crate::files::positions_journal;
-use crate::files::{WAL, is_marked, main_path};
+use crate::files::{WAL, is_marked_damaged, main_path};
 
 /// The length of SQLite's header up to and including its page count.
 const HEADER_BYTES: usize = 32;
@@ -19,7 +19,7 @@ const PAGES_AT: usize = 28;
 /// opening it verifies that. Returns `None` otherwise, and also if the database is so slow to open or so clearly damaged that it
 /// should be opened at once.
 pub fn claimed_position(directory: &DiskPath, id: LocalId) -> Option<Position> {
-    if is_marked(directory) {
+    if is_marked_damaged(directory) {
         return None; // nothing of it is to be believed
     }
     let main = match main_path(directory).open() {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
 pub(crate) use self::partial_file::PartialFile;
-pub use self::receiver::{Image, ImageReceiver, Received};
+pub use self::receiver::{Image, ImageReceiver, ReceivedImage};
 pub use self::saved_pages::SavedPages;
 use crate::error::{EngineError, RebuildError};
 use crate::files::hash::page_hash;
@@ -32,7 +32,7 @@ pub trait PageSource: Debug + Send {
 
 impl PageSource for Snapshot {
     fn read(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), PageError> {
-        Ok(self.page_as_it_is(page, into)?)
+        Ok(self.page_unchecked(page, into)?)
     }
 }
 
@@ -42,7 +42,7 @@ pub struct OldPages {
     source: Option<Box<dyn PageSource>>,
     hashes: Arc<Vec<u64>>,
     /// The copy's position and schema pages, if it is intact and so can be updated in place by a delta.
-    sound: Option<(Position, Vec<PageNo>)>,
+    intact: Option<(Position, Vec<PageNo>)>,
 }
 
 impl OldPages {
@@ -51,18 +51,18 @@ impl OldPages {
         Self {
             source: Some(Box::new(source)),
             hashes: Arc::new(hashes),
-            sound: None,
+            intact: None,
         }
     }
 
     /// The pages of a copy with no known damage. Reads only those of the schema.
     pub fn known(mut snapshot: Snapshot) -> Self {
-        let sound = snapshot
+        let intact = snapshot
             .schema_pages()
             .map(|pages| (snapshot.position(), pages));
         let hashes = snapshot.known_hashes();
         Self {
-            sound,
+            intact,
             ..Self::new(snapshot, hashes)
         }
     }
@@ -110,7 +110,7 @@ pub enum AssemblyError {
 
 impl AssemblyError {
     /// Whether the peer violated the protocol. Otherwise the error comes from the local files.
-    pub fn blames_the_peer(&self) -> bool {
+    pub fn is_peer_error(&self) -> bool {
         matches!(
             self,
             Self::Size { .. }

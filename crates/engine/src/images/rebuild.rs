@@ -5,7 +5,7 @@
 //! the old file without its WAL, or the new file with the old journal. The next open then finds an unidentified content or a
 //! state that the old journal lists, but never a wrong position. The rebuild is repeated.
 
-use tidemark_host::{DiskFile, DiskPath, if_there};
+use tidemark_host::{DiskFile, DiskPath, if_exists};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::error::RebuildError;
@@ -105,7 +105,7 @@ impl Rebuild {
             });
         }
         self.file.sync_all().map_err(at("sync", &self.path))?;
-        keep_directory(&self.directory)?;
+        sync_parent(&self.directory)?;
         self.is_prepared = true;
         Ok(Prepared {
             directory: self.directory.clone(),
@@ -157,7 +157,7 @@ impl Prepared {
         target: Position,
     ) -> Result<Self, RebuildError> {
         let directory = directory.canonicalize().map_err(at("resolve", directory))?;
-        keep_directory(&directory)?;
+        sync_parent(&directory)?;
         Ok(Self {
             path: Self::path_in(&directory),
             directory,
@@ -197,7 +197,7 @@ impl Prepared {
         files::rename(&self.directory, &self.path, MAIN)?;
         self.is_installed = true;
         if let Ok(old) = old {
-            files::close_apart(old);
+            files::close_in_background(old);
         }
         Journal::create(&self.directory, self.id, self.target)?;
         files::unmark(&self.directory)?;
@@ -218,7 +218,7 @@ impl Drop for Prepared {
 }
 
 /// Syncs the parent directory, so that a newly created `directory` survives a crash.
-fn keep_directory(directory: &DiskPath) -> Result<(), RebuildError> {
+fn sync_parent(directory: &DiskPath) -> Result<(), RebuildError> {
     if let Some(parent) = directory.parent() {
         files::sync_directory(&parent)?;
     }
@@ -226,7 +226,7 @@ fn keep_directory(directory: &DiskPath) -> Result<(), RebuildError> {
 }
 
 fn discard(path: &DiskPath) {
-    if let Err(error) = if_there(path.remove_file()) {
+    if let Err(error) = if_exists(path.remove_file()) {
         // Only warn: the next open of the database removes the file.
         tracing::warn!(path = %path.display(), %error, "left an unfinished rebuild");
     }

@@ -6,7 +6,7 @@ use fail::fail_point;
 use tidemark_host::budget::Pool;
 use tidemark_protocol::{Position, Seq, Transaction};
 
-use super::{Owner, TIP_PAGES_SWEPT};
+use super::{Owner, TIP_SWEEP_MIN};
 use crate::error::{ApplyError, EngineError};
 use crate::files::hash::{Change, TipHashes};
 use crate::sabotage;
@@ -38,7 +38,7 @@ impl Owner {
             self.tip.clear();
         } else if self.tip.changed_count() > self.tip_pages_next_sweep {
             self.tip = TipHashes::after(&self.shared.known.read().newest, &self.changes);
-            self.tip_pages_next_sweep = TIP_PAGES_SWEPT.max(2 * self.tip.changed_count());
+            self.tip_pages_next_sweep = TIP_SWEEP_MIN.max(2 * self.tip.changed_count());
         }
     }
 
@@ -256,7 +256,7 @@ impl Owner {
             self.shared.known.forget_before(before);
         }
         self.wal_key = key;
-        self.note_memory();
+        self.update_memory();
         fail_point!("engine-after-inject");
         Ok(())
     }

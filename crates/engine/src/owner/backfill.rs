@@ -3,7 +3,7 @@
 use super::Owner;
 use crate::error::EngineError;
 use crate::ffi::WalKey;
-use crate::owner::copier::{Copied, Copier};
+use crate::owner::copier::{Copier, CopyResult};
 
 /// How much of the WAL the database file has.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Owner {
 
     /// Records a background checkpoint's result. Returns whether it copied every frame, which fails if readers still needed the old
     /// pages or it could not start.
-    pub fn copied(&mut self, copied: Copied) -> Result<bool, EngineError> {
+    pub fn copied(&mut self, copied: CopyResult) -> Result<bool, EngineError> {
         let began = self.backfill.began.take();
         let counts = match copied.0 {
             Ok(counts) => counts,

@@ -12,7 +12,7 @@ use crate::ffi::{Code, VirtualWal};
 use crate::sql::engine_error;
 
 /// A checkpoint leaves this much of the disk free.
-const SPARED_BYTES: u64 = 1 << 20;
+const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// How hard a checkpoint tries. Reads continue in every mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,7 +92,7 @@ impl Owner {
             self.shared.known.forget_before(self.shared.known.version());
         }
         self.wal_key = key;
-        self.note_memory();
+        self.update_memory();
         let frames = u32::try_from(counts.frames).ok();
         let backfilled = u32::try_from(counts.backfilled).ok();
         self.backfill.copied = backfilled.unwrap_or(self.backfill.copied);
@@ -117,12 +117,12 @@ impl Owner {
 
     /// Whether a checkpoint may run: it needs disk space, and no unfinished replay, whose mix of states SQLite may not open.
     pub(super) fn may_copy(&self) -> bool {
-        self.acknowledged.is_some() && self.take_room_to_copy()
+        self.acknowledged.is_some() && self.preallocate_growth()
     }
 
     /// Preallocates the database file's growth, because a failed checkpoint leaves the file between two states. Returns false if the
     /// disk lacks the space; the pages then stay in the WAL.
-    fn take_room_to_copy(&self) -> bool {
+    fn preallocate_growth(&self) -> bool {
         let take = || -> io::Result<bool> {
             let wanted = u64::from(self.shared.known.read().newest.page_count()) * PAGE_SIZE as u64;
             let file = self.shared.files.main_file(Mode::WRITE)?.handle()?;
@@ -133,7 +133,7 @@ impl Owner {
             if growth == 0 {
                 return Ok(true);
             }
-            if self.shared.path.space()?.free < growth + SPARED_BYTES {
+            if self.shared.path.space()?.free < growth + FREE_BYTES_MIN {
                 return Ok(false);
             }
             // Allocate now, or concurrent checkpoints of other databases could use up the free space.

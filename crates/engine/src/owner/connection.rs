@@ -16,22 +16,22 @@ use crate::sql::{Sql, engine_error};
 #[derive(Debug, Default)]
 pub(super) struct OwnerConnection {
     sql: Option<Box<Sql>>,
-    pulse: Option<Pulse>,
+    hook: Option<ProgressHook>,
 }
 
 #[derive(Clone, derive_more::Debug)]
-#[debug("Pulse")]
-struct Pulse(Arc<dyn Fn() + Send + Sync>);
+#[debug("ProgressHook")]
+struct ProgressHook(Arc<dyn Fn() + Send + Sync>);
 
 impl OwnerConnection {
     /// Whether the connection still has an open transaction, or a setting that one changed.
     pub(super) fn is_in_use(&self) -> bool {
-        self.sql.as_ref().is_some_and(|sql| !sql.is_at_rest())
+        self.sql.as_ref().is_some_and(|sql| !sql.is_idle())
     }
 
-    fn pass_pulse(&self) {
-        if let (Some(sql), Some(Pulse(pulse))) = (&self.sql, self.pulse.clone()) {
-            sql.connection().set_pulse(Box::new(move || pulse()));
+    fn install_hook(&self) {
+        if let (Some(sql), Some(ProgressHook(hook))) = (&self.sql, self.hook.clone()) {
+            sql.connection().set_progress_hook(Box::new(move || hook()));
         }
     }
 }
@@ -53,9 +53,9 @@ impl DerefMut for OwnerConnection {
 impl Owner {
     /// Sets a callback for work that cannot wait until a statement ends. The thread that runs the statement calls it every few
     /// hundred steps of SQLite. It can be set once.
-    pub fn set_pulse(&mut self, pulse: impl Fn() + Send + Sync + 'static) {
-        self.sql.pulse.get_or_insert(Pulse(Arc::new(pulse)));
-        self.sql.pass_pulse();
+    pub fn set_progress_hook(&mut self, hook: impl Fn() + Send + Sync + 'static) {
+        self.sql.hook.get_or_insert(ProgressHook(Arc::new(hook)));
+        self.sql.install_hook();
     }
 
     /// Closes the connection until it is needed again, unless an interactive transaction uses it.
@@ -67,7 +67,7 @@ impl Owner {
     }
 
     /// Disconnects unless the node has memory for the connection. Call it whenever the owner has no more work.
-    pub fn disconnect_if_short(&mut self) {
+    pub fn disconnect_if_low_memory(&mut self) {
         if (self.sql.sql.as_ref()).is_some_and(|sql| !sql.connection().may_stay_open()) {
             self.disconnect();
         }
@@ -91,8 +91,8 @@ impl Owner {
         // The first transaction opens the WAL. Transactions must also be applied to content that SQLite cannot read, because it
         // is damaged or in the middle of a replay.
         if let Err(code) = connection.run_internal(c"PRAGMA user_version") {
-            let is_of_content = matches!(code.primary(), Code::CORRUPT | Code::NOTADB);
-            if self.lock()?.inner().is_err() || !(is_of_content || self.shared.is_damaged()) {
+            let is_corrupt = matches!(code.primary(), Code::CORRUPT | Code::NOTADB);
+            if self.lock()?.inner().is_err() || !(is_corrupt || self.shared.is_damaged()) {
                 return Err(engine_error(&connection, code, "open"));
             }
         }
@@ -107,7 +107,7 @@ impl Owner {
         let options = &self.shared.options;
         let sql = Sql::new(connection, options.statements_cached, options.cache_kib);
         self.sql.sql = Some(Box::new(sql));
-        self.sql.pass_pulse();
+        self.sql.install_hook();
         self.shared.owner_use.note(&options.budget);
     }
 }

@@ -47,7 +47,7 @@ pub struct Copier {
 
 /// The result of a copier, for [`Owner::copied`](crate::Owner::copied).
 #[derive(Debug)]
-pub struct Copied(pub(crate) Result<Option<Counts>, EngineError>);
+pub struct CopyResult(pub(crate) Result<Option<Counts>, EngineError>);
 
 /// The WAL's frame counts after a background checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,9 +63,9 @@ impl Copier {
     }
 
     /// Copies the frames, and blocks until the disk has them.
-    pub fn run(self) -> Copied {
+    pub fn run(self) -> CopyResult {
         let copied = catch_unwind(AssertUnwindSafe(|| self.copy()));
-        Copied(copied.unwrap_or_else(|_| Err(self.shared.poisoned("a panic beside the owner"))))
+        CopyResult(copied.unwrap_or_else(|_| Err(self.shared.poisoned("a panic beside the owner"))))
     }
 
     /// Runs the checkpoint. Returns `None` if it could not start, in which case nothing has changed.

@@ -77,8 +77,8 @@ impl Owner {
             before_statement: &|| release_savepoints(&wal),
             stays_open: true,
         };
-        let ran = self.run_by_turns(Texts::of(statements), options, sink);
-        let only_read = matches!(&ran, Ok(ran) if ran.count == 1 && ran.unended.is_none());
+        let ran = self.run_time_sliced(Texts::of(statements), options, sink);
+        let only_read = matches!(&ran, Ok(ran) if ran.count == 1 && ran.last_write.is_none());
         let pages = match only_read {
             true => Ok(pages),
             false => self.sql.page_count(),
@@ -93,7 +93,7 @@ impl Owner {
             .map_or(ran, |damage| Err(RunError::Storage(damage)));
         let ended = ran.and_then(|ran| {
             let pages = pages.map_err(RunError::Storage)?;
-            match ran.unended {
+            match ran.last_write {
                 Some(last) => Ok(last.end(pages, sink)?),
                 None => Ok(()),
             }

@@ -11,7 +11,7 @@ use crate::files::WAL;
 use crate::files::genesis;
 use crate::files::hash::{PageHashes, page_hash};
 use crate::files::hash_file::HashFile;
-use crate::files::positions_journal::{self, Found, Journal};
+use crate::files::positions_journal::{self, Journal, OpenedJournal};
 use crate::files::wal_format::wal_bytes;
 use crate::owner::overlay::Overlay;
 use crate::state::shared::Shared;
@@ -21,7 +21,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The clock is read once in this many pages, which take some milliseconds.
 const STRIDE_PAGES: u32 = 1024;
 
-pub(super) enum Hashed {
+pub(super) enum HashOutcome {
     /// All page hashes, their WAL snapshot, and the hash file if they were loaded from it.
     All(PageHashes, WalKey, Option<HashFile>),
     /// The last commit claims more pages than the files can hold.
@@ -29,7 +29,7 @@ pub(super) enum Hashed {
 }
 
 /// Finds the hash of every page of the files' current content.
-pub(super) fn find_hashes(shared: &Shared, wal: &mut Overlay) -> Result<Hashed, Code> {
+pub(super) fn find_hashes(shared: &Shared, wal: &mut Overlay) -> Result<HashOutcome, Code> {
     let inner = wal.inner()?;
     inner.begin_read()?;
     let hashed = hash_snapshot(shared, inner);
@@ -37,18 +37,18 @@ pub(super) fn find_hashes(shared: &Shared, wal: &mut Overlay) -> Result<Hashed, 
     hashed
 }
 
-fn hash_snapshot(shared: &Shared, inner: &mut InnerWal) -> Result<Hashed, Code> {
+fn hash_snapshot(shared: &Shared, inner: &mut InnerWal) -> Result<HashOutcome, Code> {
     let (pages, key) = (inner.snapshot_pages()?, inner.key());
     // Every page but the lock page is in the database file or in the WAL. A damaged commit may claim any size, and hashing four
     // billion absent pages would take hours.
     let written = inner.file_pages()?.saturating_add(key.frames());
     let present = written.saturating_add(1);
     if pages > present {
-        return Ok(Hashed::Absent { pages, present });
+        return Ok(HashOutcome::Absent { pages, present });
     }
     if let Some((file, hashes)) = stored_hashes(shared, inner, pages) {
         tracing::debug!(database = %shared.id, pages, "the stored page hashes fit");
-        return Ok(Hashed::All(hashes, key, Some(file)));
+        return Ok(HashOutcome::All(hashes, key, Some(file)));
     }
     let mut hashes = PageHashes::room_for(pages);
     let mut image = [0; PAGE_SIZE];
@@ -67,7 +67,7 @@ fn hash_snapshot(shared: &Shared, inner: &mut InnerWal) -> Result<Hashed, Code> 
             );
         }
     }
-    Ok(Hashed::All(hashes, key, None))
+    Ok(HashOutcome::All(hashes, key, None))
 }
 
 /// Loads the stored hashes and updates them from the WAL's pages. Returns `None` unless they match a known position.
@@ -111,7 +111,7 @@ pub(super) fn identify(
 ) -> Result<(Journal, Option<Position>), OpenError> {
     let checksum = hashes.checksum();
     let (journal, entries) = match Journal::open(&shared.path, shared.id)? {
-        Some(Found { journal, entries }) => (journal, entries),
+        Some(OpenedJournal { journal, entries }) => (journal, entries),
         // The database is new or has lost its journal, so a replay needs the whole log.
         None => {
             let genesis = genesis::position();

@@ -47,14 +47,14 @@ pub(crate) const PAGES_BYTES_MAX: usize = RECORD_BYTES_MAX - ANSWER_BYTES_MAX;
 const IN_MEMORY_MAX: usize = if cfg!(test) { 1 << 20 } else { 32 << 20 };
 
 /// Memory is reserved in multiples of this, so small transactions do not touch the budget.
-const PORTION: usize = 1 << 20;
+const RESERVE_STEP: usize = 1 << 20;
 
 /// Superseded images are not dropped until there are this many.
-const HIDDEN_MIN: usize = if cfg!(test) { 4 } else { 1024 };
+const SUPERSEDED_MIN: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// A page's newest image among the pending transactions.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct PageLocation {
     /// Number of the transaction since the overlay was made.
     serial: u64,
     /// Index among that transaction's pages.
@@ -75,7 +75,7 @@ pub(crate) struct Overlay {
     pending: VecDeque<Transaction>,
     /// The serial number of the first pending transaction.
     first_serial: u64,
-    latest: HashMap<PageNo, Place>,
+    latest: HashMap<PageNo, PageLocation>,
     /// Bytes of `pending`.
     bytes: usize,
     /// The memory of `pending`, `sealed` and `current`, as far as large transactions have reserved it.
@@ -84,7 +84,7 @@ pub(crate) struct Overlay {
     current: Option<TransactionBuilder>,
     written: HashMap<PageNo, usize>,
     /// For each image of `current`, the earlier image of the same page that it supersedes.
-    hidden: Vec<Option<usize>>,
+    superseded: Vec<Option<usize>>,
     fixed: usize,
     /// A transaction that SQLite has committed and that has no record yet, with the database's page count after it.
     sealed: Option<(TransactionBuilder, u32)>,
@@ -110,7 +110,7 @@ impl Overlay {
             memory,
             current: None,
             written: HashMap::new(),
-            hidden: Vec::new(),
+            superseded: Vec::new(),
             fixed: 0,
             sealed: None,
             stale: false,
@@ -119,7 +119,7 @@ impl Overlay {
     }
 
     /// Verifies every page that is read from now on against these hashes.
-    pub(crate) fn compare_with(&mut self, known: Arc<KnownHashes>) {
+    pub(crate) fn verify_with(&mut self, known: Arc<KnownHashes>) {
         self.known = Some(known);
         // Drop SQLite's page cache, whose pages were not verified.
         self.stale = true;
@@ -194,7 +194,7 @@ impl Overlay {
     pub(crate) fn push(&mut self, transaction: Transaction) {
         let serial = self.first_serial + self.pending.len() as u64;
         for (index, (page, _)) in transaction.pages().enumerate() {
-            self.latest.insert(page, Place { serial, index });
+            self.latest.insert(page, PageLocation { serial, index });
         }
         self.bytes += transaction.encoded().len();
         self.pending.push_back(transaction);
@@ -213,8 +213,8 @@ impl Overlay {
         let Some(current) = &mut self.current else {
             return;
         };
-        let hidden = current.image_count() - self.written.len();
-        if hidden < HIDDEN_MIN.max(self.written.len() / 4) {
+        let superseded = current.image_count() - self.written.len();
+        if superseded < SUPERSEDED_MIN.max(self.written.len() / 4) {
             return;
         }
         let newest: HashSet<usize> = self.written.values().copied().collect();
@@ -226,8 +226,8 @@ impl Overlay {
             let (page, _) = current.image(index);
             self.written.insert(page, index);
         }
-        self.hidden.clear();
-        self.hidden.resize(current.image_count(), None);
+        self.superseded.clear();
+        self.superseded.resize(current.image_count(), None);
     }
 
     /// Drops all pending transactions.
@@ -308,10 +308,10 @@ impl Overlay {
 
     /// Returns whether a running transaction of this size may stay in memory.
     fn reserve_memory(&mut self, bytes: usize) -> bool {
-        if bytes <= PORTION {
+        if bytes <= RESERVE_STEP {
             return true;
         }
-        let wanted = (self.bytes + bytes) / PORTION * PORTION;
+        let wanted = (self.bytes + bytes) / RESERVE_STEP * RESERVE_STEP;
         let more = wanted.saturating_sub(self.memory.amount());
         bytes <= IN_MEMORY_MAX && (more == 0 || self.memory.try_grow(more))
     }
@@ -336,7 +336,7 @@ impl Overlay {
         if current.is_in_memory() && !self.reserve_memory(current.byte_count()) {
             let file = Spill::new(&self.directory);
             let moved = file.and_then(|file| current.keep_in(Box::new(file)));
-            moved.map_err(|error| no_room(&error))?;
+            moved.map_err(|error| spill_error(&error))?;
         }
         for (page, image) in pages {
             if page.0 > PAGE_MAX || current.byte_count() > self.current_bytes_max() {
@@ -344,14 +344,14 @@ impl Overlay {
             }
             let older = self.written.get(&page).copied();
             if let Some(index) = older.filter(|index| !commit && *index >= self.fixed) {
-                (current.replace(index, image)).map_err(|error| no_room(&error))?;
+                (current.replace(index, image)).map_err(|error| spill_error(&error))?;
                 continue;
             }
             let added = current.try_push(page, image);
-            added.map_err(|error| no_room(&error))?;
+            added.map_err(|error| spill_error(&error))?;
             // SQLite neither reads back nor undoes the pages of a commit, so they need no index.
             if !commit {
-                self.hidden.push(older);
+                self.superseded.push(older);
                 self.written.insert(page, current.image_count() - 1);
             }
         }
@@ -361,7 +361,7 @@ impl Overlay {
     fn forget_current(&mut self) {
         self.current = None;
         self.written.clear();
-        self.hidden.clear();
+        self.superseded.clear();
         self.fixed = 0;
     }
 }
@@ -373,7 +373,7 @@ fn pages_bytes_max(record_bytes_max: usize) -> usize {
 }
 
 /// Returns the code that makes SQLite report a full disk or an I/O error.
-fn no_room(error: &io::Error) -> Code {
+fn spill_error(error: &io::Error) -> Code {
     tracing::warn!(%error, "a large transaction cannot be kept in a file");
     let is_full = error.kind() == io::ErrorKind::StorageFull;
     Code(if is_full { Code::FULL } else { Code::IOERR })
@@ -469,7 +469,7 @@ impl VirtualWal for Overlay {
         }
         // If this fails, SQLite rolls back and `undo` must report every spilled page. So `written` stays.
         let compacted = current.compact(pages_after);
-        compacted.map_err(|error| no_room(&error))?;
+        compacted.map_err(|error| spill_error(&error))?;
         if current.byte_count() > self.pages_bytes_max {
             return Err(self.refuse(current.byte_count()));
         }
@@ -495,9 +495,9 @@ impl VirtualWal for Overlay {
     fn savepoint_undo(&mut self, mark: u32) -> Result<(), Code> {
         let mark = mark as usize;
         if let Some(current) = self.current.as_mut() {
-            while self.hidden.len() > mark {
-                let (page, _) = current.image(self.hidden.len() - 1);
-                match self.hidden.pop().flatten() {
+            while self.superseded.len() > mark {
+                let (page, _) = current.image(self.superseded.len() - 1);
+                match self.superseded.pop().flatten() {
                     Some(older) => self.written.insert(page, older),
                     None => self.written.remove(&page),
                 };

@@ -72,7 +72,7 @@ impl Owner {
         if bytes > Spill::UNRESERVED_BYTES_MAX {
             let file = Spill::new(&self.shared.path);
             let kept = file.and_then(|file| pages.keep_in(Box::new(file)));
-            kept.map_err(|error| self.no_room(error))?;
+            kept.map_err(|error| self.spill_error(error))?;
         }
         let mut image = [0; PAGE_SIZE];
         for (page, hash) in differing {
@@ -87,7 +87,7 @@ impl Owner {
                 image[SCHEMA_VERSION].copy_from_slice(&next.to_be_bytes());
             }
             let added = pages.try_push(page, &image);
-            added.map_err(|error| self.no_room(error))?;
+            added.map_err(|error| self.spill_error(error))?;
         }
         self.admit(&pages, pages_after, true)?;
         let transaction = self.record(base, pages, pages_after, stamp, answer)?;

@@ -29,7 +29,7 @@ use tidemark_protocol::failure_texts::with_location;
 use tidemark_protocol::sql::{tokens, unquoted};
 use tidemark_protocol::{Right, Rights, Rules, Statement};
 
-use self::statements::{Located, Statements, place};
+use self::statements::{Located, Statements, locate};
 use self::virtual_tables::VirtualTable;
 use crate::ffi::{Connection, MappedText, blank_out};
 use crate::files::sql_file::SqlFile;
@@ -37,18 +37,18 @@ use crate::sql::run_control::Control;
 use crate::sql::{RunError, Texts, engine_error};
 
 /// The prefix of a dump's inserts into the schema table. Searching for it is cheap.
-const ROW: &str = "INSERT INTO sqlite_";
+const SCHEMA_INSERT: &str = "INSERT INTO sqlite_";
 
 /// The statement with which a dump creates `sqlite_sequence`, the table of AUTOINCREMENT counters.
-const NUMBERS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)";
+const SEQUENCE_SQL: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)";
 /// Creates `sqlite_sequence` indirectly: SQLite adds it with the first AUTOINCREMENT table, and never drops it.
-const MAKE_NUMBERS: [&CStr; 2] = [
+const CREATE_SEQUENCE: [&CStr; 2] = [
     c"CREATE TABLE \"tidemark: numbers\"(n INTEGER PRIMARY KEY AUTOINCREMENT)",
     c"DROP TABLE \"tidemark: numbers\"",
 ];
 
 /// A statement that does nothing: SQLite ignores a PRAGMA that it does not know.
-const NOTHING: &str = "PRAGMA none";
+const NO_OP: &str = "PRAGMA none";
 
 /// How many characters of a failed statement the error message shows.
 const SHOWN_MAX: usize = 80;
@@ -76,13 +76,13 @@ pub(super) struct Script<'s> {
     /// The original SQL.
     given: Input<'s>,
     /// The SQL to run instead, if inserts into the schema table were removed.
-    without: Option<Without>,
+    without: Option<Rewritten>,
     tables: Vec<VirtualTable>,
-    has_numbers: bool,
+    has_sequence: bool,
 }
 
 #[derive(Debug)]
-enum Without {
+enum Rewritten {
     Statements(Vec<Statement>),
     File(MappedText),
 }
@@ -94,11 +94,11 @@ impl<'s> Script<'s> {
             given,
             without: None,
             tables: Vec::new(),
-            has_numbers: false,
+            has_sequence: false,
         };
         if rules == Rules::Script {
             for (index, text) in given.texts().enumerate() {
-                if text.sql.contains(ROW) || text.sql.contains(NUMBERS) {
+                if text.sql.contains(SCHEMA_INSERT) || text.sql.contains(SEQUENCE_SQL) {
                     script.take_rows(index, text.sql)?;
                 }
             }
@@ -112,10 +112,10 @@ impl<'s> Script<'s> {
         let earlier = self.given.texts().take(index);
         let earlier: usize = earlier.map(|text| Statements::new(text.sql).count()).sum();
         for (number, (start, statement)) in (earlier..).zip(Statements::new(sql)) {
-            let stretch = start..start + statement.len();
-            if statement == NUMBERS {
-                self.has_numbers = true;
-                rows.push(stretch);
+            let range = start..start + statement.len();
+            if statement == SEQUENCE_SQL {
+                self.has_sequence = true;
+                rows.push(range);
                 continue;
             }
             let Some((name, made_by)) = row_of_virtual_table(statement) else {
@@ -127,23 +127,23 @@ impl<'s> Script<'s> {
                 text: index,
                 statement: number,
             });
-            rows.push(stretch);
+            rows.push(range);
         }
         if rows.is_empty() {
             return Ok(());
         }
         match self.given {
-            Input::File(file) => self.without = Some(Without::File(file.without(rows, NOTHING)?)),
+            Input::File(file) => self.without = Some(Rewritten::File(file.without(rows, NO_OP)?)),
             Input::Statements(given) => {
                 let without = self
                     .without
-                    .get_or_insert_with(|| Without::Statements(given.to_vec()));
-                let Without::Statements(statements) = without else {
+                    .get_or_insert_with(|| Rewritten::Statements(given.to_vec()));
+                let Rewritten::Statements(statements) = without else {
                     unreachable!("made of the same");
                 };
                 let mut text = std::mem::take(&mut statements[index].sql).into_bytes();
                 for row in rows {
-                    blank_out(&mut text[row], NOTHING);
+                    blank_out(&mut text[row], NO_OP);
                 }
                 let text = String::from_utf8(text);
                 statements[index].sql = text.expect("whole statements were replaced");
@@ -155,25 +155,25 @@ impl<'s> Script<'s> {
     pub(super) fn texts(&self) -> Texts<'_> {
         match &self.without {
             None => self.given.texts(),
-            Some(Without::Statements(statements)) => Texts::of(statements),
-            Some(Without::File(text)) => Texts::of_file(text.text()),
+            Some(Rewritten::Statements(statements)) => Texts::of(statements),
+            Some(Rewritten::File(text)) => Texts::of_file(text.text()),
         }
     }
 
     /// Creates `sqlite_sequence` if the dump does. Call this before running any statement.
-    pub(super) fn make_numbers(
+    pub(super) fn create_sequence_table(
         &self,
         connection: &Connection,
         rights: Rights,
     ) -> Result<(), RunError> {
-        if !self.has_numbers {
+        if !self.has_sequence {
             return Ok(());
         }
         let right = Right::Schema;
         if !rights.has(right) {
             return Err(RunError::Forbidden { right });
         }
-        for sql in MAKE_NUMBERS {
+        for sql in CREATE_SEQUENCE {
             let made = connection.run_internal(sql);
             let doing = "make the table of AUTOINCREMENT's numbers in";
             made.map_err(|code| RunError::Storage(engine_error(connection, code, doing)))?;
@@ -182,7 +182,7 @@ impl<'s> Script<'s> {
     }
 
     /// Creates the virtual tables whose schema inserts were removed. Call this after all other statements have run.
-    pub(super) fn make_tables(
+    pub(super) fn create_virtual_tables(
         &self,
         connection: &Connection,
         rights: Rights,
@@ -197,16 +197,16 @@ impl<'s> Script<'s> {
         }
         connection.bound(control.deadline, control.steps_max);
         let made = virtual_tables::make(connection, &self.tables);
-        connection.unbound();
+        connection.clear_limits();
         made
     }
 
     /// Adds the failed statement's number, line and beginning to a script's error message.
-    pub(super) fn place(&self, mut error: RunError) -> RunError {
+    pub(super) fn locate(&self, mut error: RunError) -> RunError {
         if let RunError::Sql(error) = &mut error
             && self.rules == Rules::Script
             && error.text.is_some()
-            && let Some(Located { line, statement }) = place(self.given.texts(), error.statement)
+            && let Some(Located { line, statement }) = locate(self.given.texts(), error.statement)
         {
             let shown = statement.chars().take(SHOWN_MAX);
             let shown: String = shown
@@ -231,7 +231,7 @@ fn row_of_virtual_table(statement: &str) -> Option<(String, String)> {
         "INSERT", "INTO", "", "(", "type", ",", "name", ",", "tbl_name", ",", "rootpage", ",",
         "sql", ")", "VALUES", "(", "'table'", ",", "", ",", "", ",", "0", ",", "", ")",
     ];
-    if !statement.starts_with(ROW) {
+    if !statement.starts_with(SCHEMA_INSERT) {
         return None;
     }
     let found: Vec<&str> = tokens(statement)

@@ -4,7 +4,7 @@
 //! until the transaction ends.
 //!
 //! If the client then wants to write, the owner begins a transaction on the same state and first repeats the savepoints that
-//! were set here ([`Pinned::savepoints`]).
+//! were set here ([`PinnedRead::savepoints`]).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,7 +24,7 @@ use crate::sql::run_control::Control;
 const SAVEPOINTS_MAX: usize = 1000;
 
 #[derive(Debug)]
-pub struct Pinned {
+pub struct PinnedRead {
     /// `None` only during drop.
     reader: Option<Reader>,
     database: Arc<Database>,
@@ -32,7 +32,7 @@ pub struct Pinned {
     savepoints: Vec<Statement>,
 }
 
-impl Pinned {
+impl PinnedRead {
     pub fn begin(database: &Arc<Database>) -> Result<Self, ReadError> {
         let mut reader = database.readers.detach(database.shared())?;
         let failed = |error| read_error(error, database.shared(), &Control::until(Instant::now()));
@@ -108,10 +108,10 @@ impl Pinned {
             return Err(ReadError::NotReadOnly { statement: 0 });
         }
         // Do not interrupt savepoint statements: SQLite may report that after they took effect, and the caller would retry.
-        let patient;
+        let unlimited;
         let (permit, control) = if statements.iter().all(is_about_savepoint) {
-            patient = Control::until(Instant::now() + DEADLINE_MAX);
-            (None, &patient)
+            unlimited = Control::until(Instant::now() + DEADLINE_MAX);
+            (None, &unlimited)
         } else {
             (permit, control)
         };
@@ -145,14 +145,14 @@ fn is_about_savepoint(statement: &Statement) -> bool {
         && tokens.skip_while(|it| !it.ends_statement).nth(1).is_none()
 }
 
-impl Drop for Pinned {
+impl Drop for PinnedRead {
     fn drop(&mut self) {
         let Some(mut reader) = self.reader.take().filter(|_| !std::thread::panicking()) else {
             return;
         };
         let sql = &mut reader.sql;
         // A reader that cannot be reset is closed.
-        if sql.roll_back().and_then(|()| sql.reset_settings()).is_ok() && !sql.has_other_like() {
+        if sql.roll_back().and_then(|()| sql.reset_settings()).is_ok() && !sql.like_replaced() {
             self.database.readers.attach(reader, self.database.shared());
         }
     }

@@ -3,7 +3,7 @@
 //! Such a read needs a permit to run on a SQL thread. There are two kinds of permits, so that long reads do not starve those that
 //! take a few milliseconds:
 //!
-//! 1. With a *lasting* permit, a read runs until it ends, sharing the CPU in [turns](super::turns). Usually one is free.
+//! 1. With a *lasting* permit, a read runs until it ends, sharing the CPU in [turns](super::time_slices). Usually one is free.
 //! 2. If none is free, a *brief* permit lets the read run for [`BRIEF`], which is enough for most. A read is not tried this way
 //!    if one of SQLite's steps may take longer, because a step cannot be interrupted.
 //! 3. A read that has not finished then waits for a lasting permit and starts over.
@@ -26,14 +26,14 @@ use tidemark_host::{Threads, on_thread};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout_at;
 
-use super::turns::Turns;
+use super::time_slices::Turns;
 use crate::database::Database;
 use crate::error::ReadError;
 
 /// How long a read may run with a brief permit.
 const BRIEF: Duration = Duration::from_millis(100);
 /// A read with a brief permit gets at least this much CPU time. On a busy machine, it would otherwise count as long.
-const WORK_MIN: Duration = Duration::from_millis(40);
+const CPU_TIME_MIN: Duration = Duration::from_millis(40);
 /// The hard time limit for a read with a brief permit, even if it only waits for the disk.
 const BRIEF_MAX: Duration = Duration::from_secs(1);
 /// One in this many readers of a database serves brief permits.
@@ -93,9 +93,9 @@ pub(super) struct Slots {
 
 /// Sets `caller_gone` when it is dropped.
 #[derive(Default)]
-struct Caller(Arc<AtomicBool>);
+struct CancelOnDrop(Arc<AtomicBool>);
 
-impl Drop for Caller {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -126,7 +126,10 @@ fn read_briefly<T>(
     mut permit: ReadPermit,
     read: &mut impl FnMut(&ReadPermit) -> Result<T, ReadError>,
 ) -> Result<T, ReadError> {
-    let (now, enough) = (Instant::now(), thread_time().map(|done| done + WORK_MIN));
+    let (now, enough) = (
+        Instant::now(),
+        thread_time().map(|done| done + CPU_TIME_MIN),
+    );
     permit.until = permit.until.min(now + BRIEF_MAX);
     permit.cancellation.brief_until = Some((now + BRIEF, enough));
     read(&permit)
@@ -145,7 +148,7 @@ impl Database {
         T: Send + 'static,
         R: FnMut(&ReadPermit) -> Result<T, ReadError> + Send + 'static,
     {
-        let caller = Caller::default();
+        let caller = CancelOnDrop::default();
         let ReadQueue {
             lasting,
             brief,

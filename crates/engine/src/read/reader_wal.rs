@@ -14,32 +14,32 @@ use crate::ffi::{Code, InnerWal, VirtualWal};
 use crate::read::branch_view::{BranchView, StatePages};
 use crate::state::dirty_pages::DirtyPages;
 use crate::state::known_hashes::Version;
-use crate::state::shared::{Located, Shared};
+use crate::state::shared::{Shared, SnapshotInfo};
 
 /// The most attempts to get a snapshot with a known position. An attempt fails only if the thread is descheduled at the wrong moment,
 /// while dirty pages are written or for dozens of applies.
 const TRIES_MAX: u32 = 1000;
 
 /// The most pages that a view keeps for its tracked reads.
-const KEPT_PAGES_MAX: usize = (8 << 20) / PAGE_SIZE;
+const CACHED_PAGES_MAX: usize = (8 << 20) / PAGE_SIZE;
 
 #[derive(Debug)]
 pub(crate) struct ReaderWal {
     inner: Option<InnerWal>,
     shared: Arc<Shared>,
     /// The snapshot the connection has, or had last.
-    located: Option<Located>,
+    located: Option<SnapshotInfo>,
     /// The snapshot of the open read transaction.
-    reading: Option<Located>,
+    reading: Option<SnapshotInfo>,
     /// The snapshot's pages that are only in memory.
     dirty: DirtyPages,
     /// The version whose pages the connection has cached. Dirty pages change it without a change of the WAL.
     cached: Version,
     takes_branch_view: bool,
     /// Where the pages of the open read transaction are, if not in the files.
-    shown: Option<Arc<dyn StatePages>>,
+    branch: Option<Arc<dyn StatePages>>,
     /// Whether the connection's cache has pages of a branch view.
-    was_shown: bool,
+    was_branch: bool,
     /// A [`crate::View`] holds the read transaction open, whatever SQLite begins and ends.
     is_pinned: bool,
     /// The snapshot has changed, so the next `begin_read` must make SQLite drop its page cache.
@@ -47,7 +47,7 @@ pub(crate) struct ReaderWal {
     /// The pages that SQLite has asked for during a tracked read.
     tracked: Option<BTreeSet<PageNo>>,
     /// Verified pages, in place of the cache that SQLite drops. It is `None` until a view has had one tracked read.
-    kept: Option<BTreeMap<PageNo, Box<[u8]>>>,
+    verified: Option<BTreeMap<PageNo, Box<[u8]>>>,
 }
 
 impl ReaderWal {
@@ -60,22 +60,22 @@ impl ReaderWal {
             dirty: DirtyPages::default(),
             cached: Version::default(),
             takes_branch_view: true,
-            shown: None,
-            was_shown: false,
+            branch: None,
+            was_branch: false,
             is_pinned: false,
             is_cache_outdated: false,
             tracked: None,
-            kept: None,
+            verified: None,
         }
     }
 
     /// Ignores the branch view from now on, and reads the files even if they are empty.
-    pub(crate) fn read_files_alone(&mut self) {
+    pub(crate) fn ignore_branch_view(&mut self) {
         self.takes_branch_view = false;
     }
 
     /// The snapshot the connection has, or had last.
-    pub(crate) fn located(&self) -> Option<Located> {
+    pub(crate) fn located(&self) -> Option<SnapshotInfo> {
         self.located
     }
 
@@ -85,7 +85,7 @@ impl ReaderWal {
     }
 
     /// Begins a read transaction that lasts until [`Self::unpin`].
-    pub(crate) fn pin(&mut self) -> Result<Located, Code> {
+    pub(crate) fn pin(&mut self) -> Result<SnapshotInfo, Code> {
         self.is_cache_outdated = self.begin_read()?;
         self.is_pinned = true;
         self.reading.ok_or(Code(Code::INTERNAL))
@@ -93,7 +93,7 @@ impl ReaderWal {
 
     pub(crate) fn unpin(&mut self) {
         self.is_pinned = false;
-        self.kept = None;
+        self.verified = None;
         self.end_read();
     }
 
@@ -104,7 +104,7 @@ impl ReaderWal {
     }
 
     pub(crate) fn take_tracked(&mut self) -> BTreeSet<PageNo> {
-        self.kept.get_or_insert_default();
+        self.verified.get_or_insert_default();
         self.tracked.take().unwrap_or_default()
     }
 
@@ -116,16 +116,23 @@ impl ReaderWal {
         if self.dirty.read(page, into) {
             return Ok(());
         }
-        let kept = self.kept.as_ref().and_then(|kept| kept.get(&page));
-        if let Some(image) = kept.filter(|image| image.len() == into.len()) {
+        let verified = self
+            .verified
+            .as_ref()
+            .and_then(|verified| verified.get(&page));
+        if let Some(image) = verified.filter(|image| image.len() == into.len()) {
             into.copy_from_slice(image);
             return Ok(());
         }
         self.shared
             .known
             .read_page(inner, reading.version, page, into)?;
-        if let Some(kept) = self.kept.as_mut().filter(|it| it.len() < KEPT_PAGES_MAX) {
-            kept.insert(page, Box::from(&*into));
+        if let Some(verified) = self
+            .verified
+            .as_mut()
+            .filter(|it| it.len() < CACHED_PAGES_MAX)
+        {
+            verified.insert(page, Box::from(&*into));
         }
         Ok(())
     }
@@ -157,21 +164,21 @@ impl VirtualWal for ReaderWal {
                         self.dirty = dirty;
                         changed |= self.cached != located.version;
                         self.cached = located.version;
-                        return Ok(changed | std::mem::take(&mut self.was_shown));
+                        return Ok(changed | std::mem::take(&mut self.was_branch));
                     }
                     Some(BranchView {
                         position,
-                        pages: shown,
+                        pages: branch,
                     }) => {
-                        let pages = shown.page_count();
-                        self.located = Some(Located {
+                        let pages = branch.page_count();
+                        self.located = Some(SnapshotInfo {
                             position,
                             pages,
                             ..located
                         });
                         self.reading = self.located;
-                        self.shown = Some(shown);
-                        return Ok(changed | !std::mem::replace(&mut self.was_shown, true));
+                        self.branch = Some(branch);
+                        return Ok(changed | !std::mem::replace(&mut self.was_branch, true));
                     }
                 }
             }
@@ -187,7 +194,7 @@ impl VirtualWal for ReaderWal {
         if self.is_pinned {
             return;
         }
-        self.shown = None;
+        self.branch = None;
         self.reading = None;
         self.dirty = DirtyPages::default();
         if let Some(inner) = &mut self.inner {
@@ -203,8 +210,8 @@ impl VirtualWal for ReaderWal {
     }
 
     fn read_frame(&mut self, frame: u32, into: &mut [u8]) -> Result<(), Code> {
-        match &self.shown {
-            Some(shown) => read_shown(&**shown, PageNo(frame), into),
+        match &self.branch {
+            Some(branch) => read_branch_page(&**branch, PageNo(frame), into),
             None => self.read_page(PageNo(frame), into),
         }
     }
@@ -215,9 +222,9 @@ impl VirtualWal for ReaderWal {
 }
 
 #[cold]
-fn read_shown(shown: &dyn StatePages, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+fn read_branch_page(branch: &dyn StatePages, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
     let into: &mut [u8; PAGE_SIZE] = into.try_into().map_err(|_| Code(Code::MISUSE))?;
-    shown.page(page, into).map_err(|error| {
+    branch.page(page, into).map_err(|error| {
         tracing::warn!(%page, %error, "a page of a stand-in cannot be read");
         Code(Code::IOERR)
     })

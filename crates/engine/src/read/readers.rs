@@ -13,7 +13,7 @@ use crate::read::reader_wal::ReaderWal;
 use crate::sql::run_control::Control;
 use crate::sql::{Sql, engine_error};
 use crate::state::idle::LastUse;
-use crate::state::shared::{Located, Shared};
+use crate::state::shared::{Shared, SnapshotInfo};
 
 /// A read-only connection, and the virtual WAL that knows the position of its snapshot.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl Reader {
     }
 
     /// Returns the current snapshot, or else the last one.
-    pub(crate) fn located(&self) -> Option<Located> {
+    pub(crate) fn located(&self) -> Option<SnapshotInfo> {
         self.wal.lock().ok().and_then(|wal| wal.located())
     }
 

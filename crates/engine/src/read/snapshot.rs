@@ -9,14 +9,14 @@ use crate::ffi::{Code, Step};
 use crate::files::hash::page_hash;
 use crate::read::readers::Reader;
 use crate::sql::engine_error;
-use crate::state::shared::{Located, Shared};
+use crate::state::shared::{Shared, SnapshotInfo};
 
 /// Reads the raw pages of one applied state, in a read transaction on its own connection. The owner keeps writing, but the WAL
 /// cannot start over while a snapshot lives.
 #[derive(Debug)]
 pub struct Snapshot {
     reader: Reader,
-    located: Located,
+    located: SnapshotInfo,
     shared: Arc<Shared>,
 }
 
@@ -28,7 +28,7 @@ impl Snapshot {
         shared.position().ok_or_else(unidentified)?;
         let mut reader = Reader::open(shared)?;
         if let Ok(mut wal) = reader.wal.lock() {
-            wal.read_files_alone();
+            wal.ignore_branch_view();
         }
         reader.sql.begin_read()?;
         // The transaction takes its snapshot with the first statement.
@@ -63,7 +63,7 @@ impl Snapshot {
     }
 
     /// Reads a page as the files have it, even a damaged one. Only for callers that compare it with a hash themselves.
-    pub(crate) fn page_as_it_is(
+    pub(crate) fn page_unchecked(
         &mut self,
         page: PageNo,
         into: &mut [u8; PAGE_SIZE],
@@ -76,7 +76,7 @@ impl Snapshot {
 
     /// Returns the expected hash of every page, page 1 first, without reading any page.
     pub fn known_hashes(&self) -> Vec<u64> {
-        let Located { version, pages, .. } = self.located;
+        let SnapshotInfo { version, pages, .. } = self.located;
         self.shared.known.all_at(version, pages)
     }
 
@@ -100,7 +100,7 @@ impl Snapshot {
         (1..=self.located.pages)
             .map(PageNo)
             .map(|page| {
-                self.page_as_it_is(page, &mut image)
+                self.page_unchecked(page, &mut image)
                     .map(|()| page_hash(page, &image))
             })
             .collect()

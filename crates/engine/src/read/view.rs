@@ -19,7 +19,7 @@ use crate::read::reader_wal::ReaderWal;
 use crate::read::readers::Reader;
 use crate::sql::RunError;
 use crate::sql::run_control::Control;
-use crate::state::shared::Located;
+use crate::state::shared::SnapshotInfo;
 
 /// Where page 1 has the version of the schema.
 const SCHEMA_VERSION_AT: usize = 40;
@@ -28,14 +28,14 @@ const SCHEMA_VERSION_AT: usize = 40;
 #[derive(Debug)]
 pub struct View {
     /// `None` only during drop.
-    borrowed: Mutex<Option<Borrowed>>,
+    borrowed: Mutex<Option<ViewReader>>,
     wal: Arc<std::sync::Mutex<ReaderWal>>,
-    located: Located,
+    located: SnapshotInfo,
     database: Arc<Database>,
 }
 
 #[derive(Debug)]
-struct Borrowed {
+struct ViewReader {
     reader: Reader,
     knows_schema: bool,
     /// The reader could not be reset after a read.
@@ -44,7 +44,7 @@ struct Borrowed {
 
 /// The outcome of a read, and what it depends on besides the version of the schema.
 #[derive(Debug)]
-pub struct Tracked {
+pub struct TrackedRead {
     pub result: Result<(), ReadError>,
     /// The pages that were read, sorted. Page 1 is left out, because every read uses it and many writes change it.
     pub pages: Vec<PageNo>,
@@ -66,7 +66,7 @@ impl Database {
         let located = lock(&wal).pin();
         Ok(View {
             located: located.map_err(|code| EngineError::of_code("take a view", code))?,
-            borrowed: Mutex::new(Some(Borrowed {
+            borrowed: Mutex::new(Some(ViewReader {
                 reader,
                 knows_schema: false,
                 is_broken: false,
@@ -100,7 +100,7 @@ impl View {
 
     /// Returns the expected hash of every page, page 1 first, without reading any page.
     pub fn known_hashes(&self) -> Vec<u64> {
-        let Located { version, pages, .. } = self.located;
+        let SnapshotInfo { version, pages, .. } = self.located;
         self.database.shared().known.all_at(version, pages)
     }
 
@@ -110,7 +110,7 @@ impl View {
         statement: &Statement,
         control: &Control,
         sink: &mut S,
-    ) -> Tracked {
+    ) -> TrackedRead {
         self.read_for(None, statement, control, sink)
     }
 
@@ -121,7 +121,7 @@ impl View {
         run_max: Option<Duration>,
         statement: &Statement,
         sink: &mut S,
-    ) -> Tracked {
+    ) -> TrackedRead {
         let control = Control::until(permit.until).within(run_max);
         self.read_for(Some(permit), statement, &control, sink)
     }
@@ -132,7 +132,7 @@ impl View {
         statement: &Statement,
         control: &Control,
         sink: &mut S,
-    ) -> Tracked {
+    ) -> TrackedRead {
         let mut borrowed = self.borrowed.lock();
         let borrowed = borrowed.as_mut().expect("present until dropped");
         let shared = self.database.shared();
@@ -151,7 +151,7 @@ impl View {
         pages.remove(&PageNo(1));
 
         borrowed.is_broken |= matches!(ran, Err(RunError::Storage(_)));
-        Tracked {
+        TrackedRead {
             result: ran.map_err(|error| {
                 sink.reset();
                 read_error(error, shared, control)
@@ -161,7 +161,7 @@ impl View {
         }
     }
 
-    fn prepare(&self, borrowed: &mut Borrowed) -> Result<(), RunError> {
+    fn prepare(&self, borrowed: &mut ViewReader) -> Result<(), RunError> {
         if borrowed.is_broken {
             return Err(RunError::Storage(EngineError::of_code(
                 "reset a reader",
@@ -189,8 +189,8 @@ impl Drop for View {
     fn drop(&mut self) {
         lock(&self.wal).unpin();
         let borrowed = self.borrowed.get_mut().take();
-        let is_sound = |it: &Borrowed| !it.is_broken && !it.reader.sql.has_other_like();
-        if let Some(borrowed) = borrowed.filter(|it| is_sound(it) && !std::thread::panicking()) {
+        let is_reusable = |it: &ViewReader| !it.is_broken && !it.reader.sql.like_replaced();
+        if let Some(borrowed) = borrowed.filter(|it| is_reusable(it) && !std::thread::panicking()) {
             self.database
                 .readers
                 .attach(borrowed.reader, self.database.shared());

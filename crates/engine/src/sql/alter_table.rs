@@ -126,7 +126,7 @@ impl Alteration {
         let after = Definition::read(table)?;
         let enforces_keys = !sql.trusts_references && !sql.settings.contains_key(FOREIGN_KEYS);
         let present = if matches!(self.change, Change::RenameOrDrop) {
-            if after.has_meanings_of(&self.before) {
+            if after.resolves_like(&self.before) {
                 return table.run(RELEASE);
             }
             // Do not undo the statement, because it may have edited views, triggers and other tables too.
@@ -163,8 +163,7 @@ impl Alteration {
     ) -> Result<bool, RunError> {
         let before = &self.before;
         let effect = self.effect(after);
-        let Some((at, effect)) = effect.filter(|(at, _)| after.has_other_parts_of(before, *at))
-        else {
+        let Some((at, effect)) = effect.filter(|(at, _)| after.equals_except(before, *at)) else {
             let message = format!(
                 "the statement would change other columns of {} or its constraints, because libSQL misreads a comment or a \
                  string in the column's old or new definition; leave it out, or copy the rows into a new table",
@@ -174,7 +173,7 @@ impl Alteration {
         };
         let new = &after.columns[at];
         if let Some(old) = before.columns.get(at)
-            && !new.has_vectors_of(old)
+            && !new.has_same_vectors(old)
             && let Some(index) = before.vector_index_on(&old.name)
         {
             let message = format!(
@@ -186,7 +185,7 @@ impl Alteration {
         }
         let lacks_sequence =
             after.has_word("AUTOINCREMENT") && !table.has_sibling("sqlite_sequence")?;
-        if !after.has_keys_of(before)
+        if !after.has_same_keys(before)
             || lacks_sequence
             || (effect.on_expressions && after.stores_expressions())
         {
@@ -219,8 +218,8 @@ impl Alteration {
         if !needs_check {
             return Ok(true);
         }
-        let complaints = table.pragma("quick_check", table.name)?;
-        Ok(complaints == [[Value::Text("ok".to_owned())]])
+        let problems = table.pragma("quick_check", table.name)?;
+        Ok(problems == [[Value::Text("ok".to_owned())]])
     }
 
     /// Returns the changed column's index and the effect on the rows, or `None` if the columns are not as expected.
@@ -231,7 +230,7 @@ impl Alteration {
             let added = after.columns.get(at)?;
             // SQLite checks the new column's constraints, but assumes that any default other than a bare NULL is not null.
             let effect = Effect {
-                on_expressions: before.would_name(&added.name),
+                on_expressions: before.would_shadow(&added.name),
                 on_constraints: added.is_not_null && added.defaults_to_null(),
                 ..Effect::default()
             };

@@ -26,7 +26,7 @@ use libsql_ffi as c;
 use tidemark_protocol::Rules;
 
 pub(crate) use self::guards::Guards;
-pub(crate) use self::refusal::{Refusal, speaks_as_d1};
+pub(crate) use self::refusal::{Refusal, uses_d1_messages};
 pub(crate) use self::statement_facts::StatementFacts;
 pub(crate) use self::step_cost::StepCost;
 
@@ -46,7 +46,7 @@ pub(crate) struct Action<'a> {
 
 impl Action<'_> {
     /// Whether the action writes to the database `temp`. Creating an object counts, since it inserts a schema row.
-    fn fills_temporary(&self) -> bool {
+    fn writes_temp(&self) -> bool {
         let is_header = |name| matches!(pragmas::find(name), pragmas::Pragma::Header);
         let fills = match self.code {
             c::SQLITE_PRAGMA => self.second.is_some() && self.first.is_some_and(is_header),
@@ -92,7 +92,7 @@ pub(crate) fn judge(
         c::SQLITE_SAVEPOINT if is_file || policy.stays_open => Ok(Verdict::Allow),
         c::SQLITE_TRANSACTION | c::SQLITE_SAVEPOINT => Err(Refusal::Transaction),
         c::SQLITE_ATTACH | c::SQLITE_DETACH => Err(Refusal::Attach),
-        _ if policy.as_d1 && action.fills_temporary() => {
+        _ if policy.as_d1 && action.writes_temp() => {
             Err(Refusal::NotInD1("temporary objects".to_owned()))
         }
         // Hide the database file's path from clients.
@@ -105,7 +105,7 @@ pub(crate) fn judge(
         c::SQLITE_FUNCTION if policy.as_d1 && second == functions::ALTER_COLUMN => {
             Err(Refusal::NotInD1("ALTER COLUMN".to_owned()))
         }
-        c::SQLITE_FUNCTION if policy.as_d1 && functions::is_of_sqld(second) => {
+        c::SQLITE_FUNCTION if policy.as_d1 && functions::is_sqld_function(second) => {
             Err(Refusal::FunctionNotInD1(second.to_owned()))
         }
         c::SQLITE_PRAGMA => pragmas::judge(first, action.second, policy, is_pragma),

@@ -11,7 +11,7 @@ use crate::ffi::Prepared;
 #[derive(Debug)]
 pub(super) struct StatementCache {
     /// Keyed by the hash of the SQL. On a collision, the newer statement replaces the older.
-    statements: HashMap<u64, Cached, BuildHasherDefault<AsItIs>>,
+    statements: HashMap<u64, Cached, BuildHasherDefault<IdentityHasher>>,
     capacity: usize,
     clock: u64,
 }
@@ -83,9 +83,9 @@ fn hash(sql: &str) -> u64 {
 
 /// An identity hasher, for keys that are hashes already.
 #[derive(Default)]
-struct AsItIs(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for AsItIs {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }

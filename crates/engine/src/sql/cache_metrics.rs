@@ -15,7 +15,7 @@ static PAGE_MISSES: AtomicU64 = AtomicU64::new(0);
 
 /// Hits and misses since the process started, as far as connections have reported them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct CacheFigures {
+pub struct CacheStats {
     /// Statements found in the cache.
     pub statement_hits: u64,
     /// Statements that had to be prepared.
@@ -27,9 +27,9 @@ pub struct CacheFigures {
 }
 
 /// The totals that connections have reported.
-pub fn cache_figures() -> CacheFigures {
+pub fn cache_stats() -> CacheStats {
     let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    CacheFigures {
+    CacheStats {
         statement_hits: read(&STATEMENT_HITS),
         statement_misses: read(&STATEMENT_MISSES),
         page_hits: read(&PAGE_HITS),
@@ -39,12 +39,12 @@ pub fn cache_figures() -> CacheFigures {
 
 /// The counts that one connection has not reported yet.
 #[derive(Debug, Default)]
-pub(crate) struct Unreported {
+pub(crate) struct PendingMetrics {
     hits: u32,
     misses: u32,
 }
 
-impl Unreported {
+impl PendingMetrics {
     /// Counts a statement cache hit or miss. Returns true if it is time to report.
     pub(crate) fn count(&mut self, was_prepared: bool) -> bool {
         if was_prepared {

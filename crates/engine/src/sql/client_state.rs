@@ -23,7 +23,7 @@ use crate::sql::authorizer::pragmas::{
 };
 
 /// A statement that does nothing: SQLite ignores a PRAGMA that it does not know.
-pub(super) const NOTHING: &CStr = c"PRAGMA tidemark_nothing";
+pub(super) const NO_OP: &CStr = c"PRAGMA tidemark_nothing";
 
 impl Sql {
     /// Applies a client's saved counters and settings to this connection.
@@ -52,8 +52,8 @@ impl Sql {
     }
 
     /// Whether SQLite's LIKE was replaced by one that cannot use indexes, so that the connection should be reopened.
-    pub(crate) fn has_other_like(&self) -> bool {
-        self.has_other_like
+    pub(crate) fn like_replaced(&self) -> bool {
+        self.like_replaced
     }
 
     fn set_all(&mut self, wanted: &BTreeMap<String, i64>) -> Result<(), EngineError> {
@@ -83,7 +83,7 @@ impl Sql {
             self.connection.restore_like()
         } else if setting.is_switch {
             if name == CASE_SENSITIVE_LIKE {
-                self.has_other_like = true;
+                self.like_replaced = true;
                 // Load the schema first: after this PRAGMA, SQLite cannot parse a schema that has LIKE in an index.
                 self.read_schema();
             }
@@ -117,7 +117,7 @@ impl Sql {
                     run.skipped_foreign_keys |= setting.name == FOREIGN_KEYS && new == 0;
                 }
                 if value.is_some() && !setting.echoes {
-                    NOTHING.to_owned()
+                    NO_OP.to_owned()
                 } else if setting.is_switch {
                     text(format!("PRAGMA {}", setting.name))
                 } else {
@@ -145,22 +145,22 @@ impl Sql {
                     text(format!("SELECT {allows} AS {DOUBLE_QUOTED_STRINGS}"))
                 }
             },
-            Pragma::Question
+            Pragma::Inspect
             | Pragma::Header
             | Pragma::Fixed
             | Pragma::Guarded(_)
             | Pragma::Refused(_)
-            | Pragma::Nothing => NOTHING.to_owned(),
+            | Pragma::NoOp => NO_OP.to_owned(),
         };
-        self.in_place(&answer)
+        self.substitute(&answer)
     }
 
     /// Compiles a statement of our own that runs in the place of the client's.
-    pub(super) fn in_place(&self, sql: &CStr) -> Result<Prepared, EngineError> {
+    pub(super) fn substitute(&self, sql: &CStr) -> Result<Prepared, EngineError> {
         let prepared = self.connection.prepare_internal(sql);
         let failed = |code| engine_error(&self.connection, code, "answer a PRAGMA");
         let mut prepared = prepared.map_err(failed)?;
-        prepared.marks_mut().pragma = true;
+        prepared.facts_mut().pragma = true;
         Ok(prepared)
     }
 

@@ -2,12 +2,12 @@
 
 use std::ffi::CStr;
 
-use tidemark_protocol::dump::{EndCheck, FIRST_LINE};
+use tidemark_protocol::dump::{FIRST_LINE, TruncationCheck};
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Rules, Value};
 
-use super::client_state::NOTHING;
+use super::client_state::NO_OP;
 use super::errors::{coded, failure, own_error, zero_byte};
 use super::request_texts::Text;
 use super::run::{Run, WRONG_COUNT};
@@ -57,7 +57,7 @@ impl Sql {
             self.cached.put(text.sql, prepared);
             return result;
         }
-        if run.is_try() && text.sql.len() > CACHED_TEXT_BYTES_MAX {
+        if run.is_step_limited() && text.sql.len() > CACHED_TEXT_BYTES_MAX {
             // Compiling has no step limit, so a step-limited attempt must not compile long SQL.
             return Err(RunError::Budget);
         }
@@ -75,7 +75,7 @@ impl Sql {
             && let Some(rest) = first.strip_prefix(FIRST_LINE.trim_end())
             && !rest.trim_start().is_empty()
         {
-            EndCheck::text(text.sql)
+            TruncationCheck::text(text.sql)
                 .map_err(|cut| coded(cut.to_string(), Code(Code::ERROR), before))?;
         }
         let mut window = SqlBuffer::new(text.sql, self.connection.statement_bytes_max());
@@ -91,21 +91,21 @@ impl Sql {
                 let _account = self.connection.open_account();
                 self.read_schema();
             }
-            let is_void = head.is_explained || run.describes;
+            let is_dry_run = head.is_explained || run.describes;
             // A failed request is rolled back as a whole. A savepoint is needed only where the transaction continues.
             let needs_savepoint = is_defining
                 && run.options.access == Access::Write
-                && (is_void || run.options.stays_open);
+                && (is_dry_run || run.options.stays_open);
             let mut next = |sql: &mut Self| {
                 let (start, statement) = (run.start, run.statement);
                 let end = sql.run_next(text, head, &mut window, run, sink)?;
-                if is_defining && !is_void && run.options.access == Access::Write {
+                if is_defining && !is_dry_run && run.options.access == Access::Write {
                     sql.check_schema_size(&text.sql[start..end], statement)?;
                 }
                 Ok(end)
             };
             run.start = if needs_savepoint {
-                self.in_savepoint(!is_void, next)?
+                self.in_savepoint(!is_dry_run, next)?
             } else {
                 next(self)?
             };
@@ -134,9 +134,9 @@ impl Sql {
         let sql = &text.sql[run.start..];
         let kept = sql.len() <= CACHED_TEXT_BYTES_MAX;
         let (prepared, used) = loop {
-            let shown = window.at(run.start).map_err(|_| zero_byte(run.statement))?;
-            let compiled = self.compile(shown, head, kept, run);
-            let ends_inside = matches!(&compiled, Ok((_, used)) if *used < shown.count_bytes());
+            let visible = window.at(run.start).map_err(|_| zero_byte(run.statement))?;
+            let compiled = self.compile(visible, head, kept, run);
+            let ends_inside = matches!(&compiled, Ok((_, used)) if *used < visible.count_bytes());
             // The statement may be cut off by the buffer's end, so retry with a larger buffer.
             if ends_inside || !window.grow() {
                 break compiled?;
@@ -163,7 +163,7 @@ impl Sql {
             self.run_vacuum((prepared, params), sql, is_last, run, sink)?;
             return Ok(next);
         }
-        let unanswered = prepared.marks_mut().unanswered.take();
+        let unanswered = prepared.facts_mut().unanswered.take();
         if let Some(pragma) = unanswered.filter(|_| !head.is_explained) {
             let answer = self.answer_pragma(&pragma, run);
             prepared = answer.map_err(RunError::Storage)?;
@@ -209,7 +209,7 @@ impl Sql {
                 ..StatementFacts::default()
             };
             take_double_quoted_strings();
-            let (compiled, mut facts) = connection.prepare_marked(sql, kept, known);
+            let (compiled, mut facts) = connection.prepare_with_facts(sql, kept, known);
             if !facts.pragma {
                 facts.double_quoted = take_double_quoted_strings();
             }
@@ -267,10 +267,10 @@ impl Sql {
         let statement = run.statement;
         let refused = |message: &str, code| Err(coded(message.to_owned(), Code(code), statement));
         if self.connection.is_autocommit() {
-            if run.is_try() {
+            if run.is_step_limited() {
                 return Err(RunError::Budget);
             }
-            let facts = prepared.marks_mut();
+            let facts = prepared.facts_mut();
             (facts.schema, facts.vacuum) = (true, true);
         } else if self.connection.policy().as_d1 {
             // Let SQLite refuse the VACUUM, with the same message as D1.
@@ -280,7 +280,7 @@ impl Sql {
             return refused(message, Code::AUTH);
         } else if run.options.rules == Rules::Script {
             // Skip the VACUUM: a script is one transaction, and its result does not depend on it.
-            prepared = self.in_place(NOTHING).map_err(RunError::Storage)?;
+            prepared = self.substitute(NO_OP).map_err(RunError::Storage)?;
         } else if !run.options.stays_open {
             let message = "cannot VACUUM from within a transaction, and each request is one; send VACUUM by itself";
             return refused(message, Code::ERROR);

@@ -17,12 +17,12 @@ use crate::ffi::{Code, Prepared, take_double_quoted_strings, with_writable_schem
 
 /// This value in the header's suggested cache size means that double-quoted strings are refused. Clients cannot set that field, a
 /// node does not use it, and `VACUUM` keeps it. To any other program this is an ordinary number of pages.
-const REFUSES: i64 = 2001;
+const REFUSE_MARKER: i64 = 2001;
 
 impl Sql {
     /// Reads `double_quoted_strings` from the database header.
     pub(super) fn allows_double_quoted_strings(&self) -> Result<bool, EngineError> {
-        Ok(self.number("PRAGMA main.default_cache_size")? != REFUSES)
+        Ok(self.number("PRAGMA main.default_cache_size")? != REFUSE_MARKER)
     }
 
     /// Returns the statement that changes the setting. Call [`Sql::announce_setting`] when it has run.
@@ -32,13 +32,13 @@ impl Sql {
     ) -> Result<Prepared, EngineError> {
         self.read_schema();
         let cache = self.number("PRAGMA main.cache_size")?;
-        let value = if allows { 0 } else { REFUSES };
-        let mut prepared = self.in_place(&terminated(&format!(
+        let value = if allows { 0 } else { REFUSE_MARKER };
+        let mut prepared = self.substitute(&terminated(&format!(
             "PRAGMA main.default_cache_size={value}"
         )))?;
         // Restore the connection's cache size, which compiling that PRAGMA has changed.
         self.number(&format!("PRAGMA main.cache_size={cache}"))?;
-        let facts = prepared.marks_mut();
+        let facts = prepared.facts_mut();
         (facts.schema, facts.sets_double_quotes) = (true, true);
         Ok(prepared)
     }
@@ -108,7 +108,7 @@ impl Sql {
         let was_recompiled = prepared.take_recompilations() > 0;
         if had_some {
             // The database allows double-quoted strings. After a recompilation, drop the words that now name a column.
-            let known = &mut prepared.marks_mut().double_quoted;
+            let known = &mut prepared.facts_mut().double_quoted;
             known.retain(|word| !was_recompiled || words.contains(word));
             return Ok(false);
         }
@@ -128,7 +128,7 @@ impl Sql {
             Verb::Define | Verb::Other | Verb::Pragma | Verb::Vacuum => words.clear(),
         }
         let has_some = !words.is_empty();
-        prepared.marks_mut().double_quoted = words;
+        prepared.facts_mut().double_quoted = words;
         let checked = self.check_double_quotes(prepared, statement, run);
         if checked.is_err()
             && run.options.stays_open

@@ -4,7 +4,7 @@ use tidemark_protocol::render::AnswerLimit;
 
 use super::RunError;
 use crate::error::{EngineError, SqlError};
-use crate::ffi::{Code, Connection, NoMemory, Stopped, refusal};
+use crate::ffi::{Code, Connection, NoMemory, StopReason, refusal};
 use crate::sql::sql_buffer::refusal_in;
 
 /// Builds a SQL error that the engine raises itself.
@@ -60,7 +60,7 @@ pub(crate) fn failure(
     if code.primary() == Code::NOMEM
         && let Some(refusal) = refusal()
     {
-        let NoMemory::Ever(size) = refusal else {
+        let NoMemory::ExceedsPool(size) = refusal else {
             return RunError::Answer(AnswerLimit::Memory);
         };
         let mib = size >> 20;
@@ -72,7 +72,7 @@ pub(crate) fn failure(
     if code.primary() == Code::READONLY {
         return RunError::NotReadOnly { statement };
     }
-    if code.is_machine() {
+    if code.is_system_error() {
         return RunError::Storage(engine_error(connection, code, doing));
     }
     let mut message = connection.message();
@@ -86,7 +86,7 @@ pub(crate) fn failure(
         .filter(|_| code.primary() == Code::AUTH || (code.primary() == Code::ERROR && !is_syntax));
     if let Some(refusal) = refusal {
         let policy = connection.policy();
-        if let Some(words) = refusal.in_words_of_d1(policy) {
+        if let Some(words) = refusal.d1_message(policy) {
             return RunError::Sql(SqlError {
                 code: code.name(),
                 ..own_error(words, statement)
@@ -97,7 +97,7 @@ pub(crate) fn failure(
             return coded(message, Code(Code::ERROR), statement);
         }
     }
-    if is_of_search_table(&message) && !connection.policy().as_d1 {
+    if names_shadow_table(&message) && !connection.policy().as_d1 {
         message.push_str(
             ", because its name is that of a table behind a search index; write to the virtual table, or give one of the \
              two another name",
@@ -110,7 +110,7 @@ pub(crate) fn failure(
 }
 
 /// Whether the message refuses a table that SQLite treats as an FTS5 or R*Tree shadow table.
-fn is_of_search_table(message: &str) -> bool {
+fn names_shadow_table(message: &str) -> bool {
     const ENDS: [&str; 8] = [
         "config", "content", "data", "docsize", "idx", "node", "parent", "rowid",
     ];
@@ -126,11 +126,11 @@ fn is_of_search_table(message: &str) -> bool {
     })
 }
 
-impl From<Stopped> for RunError {
-    fn from(stopped: Stopped) -> Self {
+impl From<StopReason> for RunError {
+    fn from(stopped: StopReason) -> Self {
         match stopped {
-            Stopped::Budget => Self::Budget,
-            Stopped::Deadline => Self::Deadline,
+            StopReason::Budget => Self::Budget,
+            StopReason::Deadline => Self::Deadline,
         }
     }
 }

@@ -10,15 +10,20 @@ use crate::ffi::{Code, Connection, Prepared};
 impl Sql {
     /// Opens a transaction that takes its snapshot with the first statement that reads.
     pub(crate) fn begin_read(&mut self) -> Result<(), EngineError> {
-        let kept = &mut self.begin_read;
-        run_own(&self.connection, kept, c"BEGIN", "begin a read transaction")
+        let cached = &mut self.begin_read;
+        run_own(
+            &self.connection,
+            cached,
+            c"BEGIN",
+            "begin a read transaction",
+        )
     }
 
     pub(crate) fn begin_write(&mut self) -> Result<(), EngineError> {
-        let kept = &mut self.begin_write;
+        let cached = &mut self.begin_write;
         run_own(
             &self.connection,
-            kept,
+            cached,
             c"BEGIN IMMEDIATE",
             "begin a write transaction",
         )
@@ -26,8 +31,8 @@ impl Sql {
 
     /// Commits. A violated deferred constraint is reported as an error of `statement`.
     pub(crate) fn commit(&mut self, statement: usize) -> Result<(), RunError> {
-        let kept = &mut self.commit;
-        let result = with_own(&self.connection, kept, c"COMMIT", Prepared::run_to_end);
+        let cached = &mut self.commit;
+        let result = with_own(&self.connection, cached, c"COMMIT", Prepared::run_to_end);
         result.map_err(|code| failure(&self.connection, code, None, statement, "commit"))
     }
 
@@ -36,22 +41,27 @@ impl Sql {
         if self.connection.is_autocommit() {
             return Ok(()); // SQLite did so itself
         }
-        let kept = &mut self.rollback;
-        run_own(&self.connection, kept, c"ROLLBACK", "roll back")
+        let cached = &mut self.rollback;
+        run_own(&self.connection, cached, c"ROLLBACK", "roll back")
     }
 
     /// Returns the database's page count, including this connection's uncommitted changes.
     pub(crate) fn page_count(&mut self) -> Result<u32, EngineError> {
-        let kept = &mut self.page_count;
-        let pages = integer(&self.connection, kept, c"PRAGMA page_count", "count pages")?;
+        let cached = &mut self.page_count;
+        let pages = integer(
+            &self.connection,
+            cached,
+            c"PRAGMA page_count",
+            "count pages",
+        )?;
         Ok(u32::try_from(pages).unwrap_or(u32::MAX))
     }
 
     pub(super) fn schema_version(&mut self) -> Result<u64, EngineError> {
-        let kept = &mut self.schema_version;
+        let cached = &mut self.schema_version;
         integer(
             &self.connection,
-            kept,
+            cached,
             c"PRAGMA schema_version",
             "read the schema's version",
         )
@@ -92,17 +102,17 @@ impl Sql {
 /// Runs a statement of our own, compiled once.
 fn run_own(
     connection: &Connection,
-    kept: &mut Option<Prepared>,
+    cached: &mut Option<Prepared>,
     sql: &CStr,
     doing: &'static str,
 ) -> Result<(), EngineError> {
-    with_own(connection, kept, sql, Prepared::run_to_end)
+    with_own(connection, cached, sql, Prepared::run_to_end)
         .map_err(|code| engine_error(connection, code, doing))
 }
 
 fn integer(
     connection: &Connection,
-    kept: &mut Option<Prepared>,
+    cached: &mut Option<Prepared>,
     sql: &CStr,
     doing: &'static str,
 ) -> Result<u64, EngineError> {
@@ -112,19 +122,19 @@ fn integer(
         prepared.reset();
         step.map(|_| u64::try_from(value).unwrap_or(0))
     };
-    with_own(connection, kept, sql, read).map_err(|code| engine_error(connection, code, doing))
+    with_own(connection, cached, sql, read).map_err(|code| engine_error(connection, code, doing))
 }
 
 fn with_own<R>(
     connection: &Connection,
-    kept: &mut Option<Prepared>,
+    cached: &mut Option<Prepared>,
     sql: &CStr,
     work: impl FnOnce(&mut Prepared) -> Result<R, Code>,
 ) -> Result<R, Code> {
     connection.internally(|| {
-        let prepared = match kept {
+        let prepared = match cached {
             Some(prepared) => prepared,
-            None => kept.insert(connection.prepare_internal(sql)?),
+            None => cached.insert(connection.prepare_internal(sql)?),
         };
         work(prepared)
     })

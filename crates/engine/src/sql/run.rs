@@ -13,12 +13,12 @@ use super::{
 };
 use crate::ffi::{Code, Prepared, Step, take_double_quoted_strings};
 use crate::sql::authorizer::pragmas::CASE_SENSITIVE_LIKE;
-use crate::sql::authorizer::{StatementFacts, StepCost, speaks_as_d1};
+use crate::sql::authorizer::{StatementFacts, StepCost, uses_d1_messages};
 
 /// SQLite and the sink handle a value of this size in some ten microseconds.
 const SHORT_BYTES_MAX: usize = 32 << 10;
 /// A scan of this many pages takes well under a millisecond.
-const PAGES_SOON_READ: u32 = 1024;
+const FAST_SCAN_PAGES: u32 = 1024;
 
 /// D1's error message, verbatim.
 pub(super) const WRONG_COUNT: &str = "Wrong number of parameter bindings for SQL query.";
@@ -34,11 +34,11 @@ pub(super) struct Run<'a> {
     /// The page count after the last write.
     pub(super) pages: Option<u32>,
     /// The last statement, if it wrote. The caller reports its statistics after the commit.
-    pub(super) unended: Option<Uncommitted>,
+    pub(super) last_write: Option<Uncommitted>,
     /// The statements are described, and do not run.
     pub(super) describes: bool,
     /// All statements so far were only explained or described.
-    pub(super) is_void: bool,
+    pub(super) is_dry_run: bool,
     /// All statements so far were PRAGMAs, which end no transaction.
     pub(super) has_only_pragmas: bool,
     /// `PRAGMA check_drops` has run.
@@ -55,7 +55,7 @@ pub(super) struct Run<'a> {
 
 impl RunOptions<'_> {
     /// Whether the request is a quick attempt with a step limit, on a thread that has other work. A script never is.
-    pub(crate) fn is_try(&self) -> bool {
+    pub(crate) fn is_step_limited(&self) -> bool {
         self.rules == Rules::Request && self.control.steps_max.is_some()
     }
 }
@@ -68,9 +68,9 @@ impl<'a> Run<'a> {
             start: 0,
             in_last_text: false,
             pages: None,
-            unended: None,
+            last_write: None,
             describes,
-            is_void: true,
+            is_dry_run: true,
             has_only_pragmas: true,
             drop_check: None,
             has_begun: false,
@@ -84,8 +84,8 @@ impl<'a> Run<'a> {
         self.pages.unwrap_or_else(self.options.pages_known)
     }
 
-    pub(super) fn is_try(&self) -> bool {
-        self.options.is_try()
+    pub(super) fn is_step_limited(&self) -> bool {
+        self.options.is_step_limited()
     }
 
     /// Whether a single, uninterruptible step of the statement may block other work for too long.
@@ -97,9 +97,9 @@ impl<'a> Run<'a> {
         };
         match prepared.facts().step {
             // On a SQL thread, a cost that grows only with an argument is harmless: patterns are usually short.
-            step if !self.is_try() => step == StepCost::Product,
+            step if !self.is_step_limited() => step == StepCost::Product,
             StepCost::Argument | StepCost::Product => true,
-            StepCost::Pages if self.pages() > PAGES_SOON_READ => true,
+            StepCost::Pages if self.pages() > FAST_SCAN_PAGES => true,
             StepCost::Pages | StepCost::Value => params.iter().any(is_long),
         }
     }
@@ -117,7 +117,7 @@ impl Sql {
         let statement = run.statement;
         run.statement += 1;
         let is_read_only = prepared.is_read_only();
-        run.is_void &= run.describes || prepared.is_explain();
+        run.is_dry_run &= run.describes || prepared.is_explain();
         run.has_only_pragmas &= run.describes || prepared.facts().pragma;
         if run.describes {
             sink.begin_statement();
@@ -144,7 +144,8 @@ impl Sql {
         if params.len() > count || (params.len() < count && !prepared.is_explain()) {
             return Err(RunError::Sql(own_error(WRONG_COUNT, statement)));
         }
-        if (run.is_try() || self.connection.is_urgent()) && run.may_hang(prepared, params) {
+        if (run.is_step_limited() || self.connection.is_urgent()) && run.may_hang(prepared, params)
+        {
             return Err(RunError::Budget);
         }
         let StatementFacts {
@@ -152,7 +153,7 @@ impl Sql {
             savepoint,
             sets_double_quotes,
             rows,
-            trigger_asks_changes,
+            trigger_calls_changes,
             vacuum,
             pragma,
             volatile,
@@ -195,7 +196,7 @@ impl Sql {
         let started = Instant::now();
         let connection = &self.connection;
         let changes_rows = !is_read_only && rows && !schema;
-        let stepped = connection.counting(changes_rows, trigger_asks_changes, || {
+        let stepped = connection.counting(changes_rows, trigger_calls_changes, || {
             let mut step_all = || self.step_all(prepared, params, run, statement, sink);
             match vacuum {
                 true => connection.vacuuming(step_all),
@@ -205,7 +206,8 @@ impl Sql {
         let mut duration = started.elapsed();
         let (rows_read, rows_written) = (prepared.take_rows_read(), prepared.take_rows_written());
         // Do not count the rows of an aborted step-limited attempt, since the statement will run again.
-        if !(run.is_try() && matches!(stepped, Err(RunError::Budget | RunError::Deadline))) {
+        if !(run.is_step_limited() && matches!(stepped, Err(RunError::Budget | RunError::Deadline)))
+        {
             connection.report_rows(rows_read, rows_written);
         }
         let steps = prepared.take_steps();
@@ -235,13 +237,13 @@ impl Sql {
             self.announce_setting().map_err(RunError::Storage)?;
         }
         if !is_read_only {
-            self.check_made(prepared.facts(), statement)?;
+            self.check_created(prepared.facts(), statement)?;
         }
         if !is_read_only && schema && self.has_temporary {
             self.check_temporary(statement)?;
         }
         for word in &prepared.facts().double_quoted {
-            if !speaks_as_d1(self.connection.policy()) {
+            if !uses_d1_messages(self.connection.policy()) {
                 sink.double_quoted_string(word);
             }
         }
@@ -276,7 +278,7 @@ impl Sql {
             inserted: has_rowid.then_some(last_row_id),
         };
         if !is_read_only && is_last {
-            run.unended = Some(Uncommitted {
+            run.last_write = Some(Uncommitted {
                 statistics,
                 pages_before,
             });
@@ -295,7 +297,7 @@ impl Sql {
     }
 
     /// Refuses a statement that created too long a chain of views, or a corrupt vector index. Either could crash SQLite.
-    fn check_made(&self, facts: &StatementFacts, statement: usize) -> Result<(), RunError> {
+    fn check_created(&self, facts: &StatementFacts, statement: usize) -> Result<(), RunError> {
         let connection = &self.connection;
         let failed = |code| failure(connection, code, None, statement, "look at views");
         if facts.view && view_depth::chain_is_too_long(connection).map_err(failed)? {
@@ -377,7 +379,10 @@ impl Sql {
                 return Ok(());
             }
             // Steps over long values are few and slow, so the step budget does not bound their time.
-            if had_long_value && run.is_try() && Instant::now() >= run.options.control.deadline {
+            if had_long_value
+                && run.is_step_limited()
+                && Instant::now() >= run.options.control.deadline
+            {
                 return Err(RunError::Deadline);
             }
             sink.begin_row();

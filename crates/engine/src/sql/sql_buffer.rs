@@ -4,9 +4,9 @@
 //! only a window of the text. The window starts small, and grows for the few statements that need more. The copy is adapted to
 //! this version of SQLite: all blanks become spaces, and what nests too deeply or would be misread is replaced.
 
+mod binary_input;
 mod misread_numbers;
 mod nesting;
-mod not_sql;
 mod spaces;
 
 use std::ffi::{CStr, CString, NulError};
@@ -26,8 +26,8 @@ pub(crate) fn refusal_in(message: &str) -> Option<&str> {
         .strip_suffix("\": syntax error")?;
     let ours = [
         nesting::REFUSAL,
-        not_sql::DATABASE.to_bytes(),
-        not_sql::UTF_16.to_bytes(),
+        binary_input::DATABASE.to_bytes(),
+        binary_input::UTF_16.to_bytes(),
     ];
     ours.contains(&quoted.as_bytes())
         .then(|| quoted.trim_matches('"'))
@@ -85,12 +85,12 @@ impl<'t> SqlBuffer<'t> {
             to_spaces(&mut part);
             nesting::refuse(&mut part);
             if self.has_misread {
-                misread_numbers::mend(&mut part);
+                misread_numbers::rewrite(&mut part);
             }
             (self.part, self.end) = match CString::new(part) {
                 Ok(part) => (part, end),
                 Err(zero) => {
-                    let name = not_sql::name(self.text).ok_or(zero)?;
+                    let name = binary_input::name(self.text).ok_or(zero)?;
                     (name.to_owned(), self.text.len())
                 }
             };

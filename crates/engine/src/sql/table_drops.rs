@@ -60,7 +60,7 @@ struct Doubling {
 }
 
 /// A statement that is about to run, and the current contents of the tables that it may affect.
-pub(super) struct Watched {
+pub(super) struct BeforeStatement {
     step: Step,
     tables: Vec<(String, Contents)>,
 }
@@ -71,7 +71,7 @@ impl DropCheck {
         connection: &Connection,
         sql: &str,
         statement: usize,
-    ) -> Result<Watched, RunError> {
+    ) -> Result<BeforeStatement, RunError> {
         let step = Step::of(sql);
         let read = || -> Result<_, Code> {
             let mut tables = Vec::new();
@@ -85,7 +85,7 @@ impl DropCheck {
             Ok(tables)
         };
         let tables = read().map_err(|code| failure(connection, code, None, statement, DOING))?;
-        Ok(Watched { step, tables })
+        Ok(BeforeStatement { step, tables })
     }
 
     fn at_risk(&self, connection: &Connection, step: &Step) -> Result<BTreeSet<String>, Code> {
@@ -111,17 +111,17 @@ impl DropCheck {
     pub(super) fn after(
         &mut self,
         connection: &Connection,
-        watched: Watched,
+        watched: BeforeStatement,
         statement: usize,
     ) -> Result<(), RunError> {
         let noted = self.note(connection, watched);
         noted.map_err(|code| failure(connection, code, None, statement, DOING))
     }
 
-    fn note(&mut self, connection: &Connection, watched: Watched) -> Result<(), Code> {
+    fn note(&mut self, connection: &Connection, watched: BeforeStatement) -> Result<(), Code> {
         match watched.step {
             Step::Drop(dropped) => {
-                self.forgive(&dropped);
+                self.discard_loss(&dropped);
                 self.related.retain(|(table, _)| *table != dropped);
                 for (table, before) in watched.tables {
                     if let Some(now) = before.read_again(connection, &table)? {
@@ -131,7 +131,7 @@ impl DropCheck {
                 }
                 self.dropped.insert(dropped);
             }
-            Step::Empty(table) => self.forgive(&table),
+            Step::Empty(table) => self.discard_loss(&table),
             Step::Copy(copy) => {
                 let dropped = self.cause(&copy.table).unwrap_or_default().to_owned();
                 for (table, before) in watched.tables {
@@ -185,7 +185,7 @@ impl DropCheck {
     }
 
     /// Discards the loss of a table that was dropped or emptied, unless it was read while rows were missing.
-    fn forgive(&mut self, table: &str) {
+    fn discard_loss(&mut self, table: &str) {
         self.losses.retain(|it| it.table != table || it.was_read);
     }
 

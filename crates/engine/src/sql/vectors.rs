@@ -28,18 +28,18 @@ pub(crate) const VECTOR_INDEX: &str = "libsql_vector_idx";
 
 /// What a statement does to tables that may belong to vector indexes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Touched {
+pub(crate) struct VectorChanges {
     /// The possible shadow tables that the statement changes, in lower case.
     changed: Vec<String>,
     /// The index that the statement creates.
-    made: Option<String>,
+    created: Option<String>,
     /// The created index is a vector index.
-    is_of_vectors: bool,
+    is_vector_index: bool,
     /// The statement creates or inserts into the vector metadata table, which defines the block layouts.
-    describes: bool,
+    writes_meta: bool,
 }
 
-impl Touched {
+impl VectorChanges {
     /// Records an authorizer action, ignoring libSQL's own writes to shadow tables. These follow the action that creates or drops an
     /// index or its table, except for `DROP INDEX`, which they precede.
     pub(crate) fn note(&mut self, action: &Action<'_>, is_after_schema: bool) {
@@ -49,12 +49,13 @@ impl Touched {
                 return;
             }
             c::SQLITE_FUNCTION => {
-                self.is_of_vectors |= self.made.is_some() && action.second == Some(VECTOR_INDEX);
+                self.is_vector_index |=
+                    self.created.is_some() && action.second == Some(VECTOR_INDEX);
                 return;
             }
             _ if is_after_schema => return,
             c::SQLITE_CREATE_INDEX => {
-                self.made = action.first.map(str::to_owned);
+                self.created = action.first.map(str::to_owned);
                 return;
             }
             c::SQLITE_INSERT | c::SQLITE_CREATE_TABLE
@@ -62,7 +63,7 @@ impl Touched {
                     .first
                     .is_some_and(|table| table.eq_ignore_ascii_case(META)) =>
             {
-                self.describes = true;
+                self.writes_meta = true;
                 return;
             }
             c::SQLITE_INSERT
@@ -84,7 +85,7 @@ impl Touched {
 
     /// Whether the statement makes a vector index, so that compiling it writes.
     pub(crate) fn makes_index(&self) -> bool {
-        self.is_of_vectors
+        self.is_vector_index
     }
 
     /// The vector index whose table the statement is about to change.
@@ -102,12 +103,12 @@ impl Touched {
 
     /// Returns a vector index whose blocks do not match its metadata, if the statement created it or added metadata.
     pub(crate) fn index_damaged(&self, connection: &Connection) -> Result<Option<String>, Code> {
-        if !self.is_of_vectors && !self.describes {
+        if !self.is_vector_index && !self.writes_meta {
             return Ok(None);
         }
         for index in indexes(connection)? {
-            let is_made = self.made.as_ref() == Some(&index);
-            if (is_made || self.describes) && !is_sound(connection, &index)? {
+            let is_made = self.created.as_ref() == Some(&index);
+            if (is_made || self.writes_meta) && !is_valid(connection, &index)? {
                 return Ok(Some(index));
             }
         }
@@ -132,14 +133,14 @@ pub(crate) fn deletes_node(action: &Action<'_>) -> bool {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Vacuum {
     /// libSQL just ran CREATE TABLE for the metadata table, as it does before each new row that it writes.
-    is_describing: bool,
+    expects_row: bool,
 }
 
 impl Vacuum {
     pub(crate) fn judge(&mut self, action: &Action<'_>) -> Verdict {
         match (action.code, action.first) {
-            (c::SQLITE_CREATE_TABLE, Some(META)) => self.is_describing = true,
-            (c::SQLITE_INSERT, Some(META)) if self.is_describing => self.is_describing = false,
+            (c::SQLITE_CREATE_TABLE, Some(META)) => self.expects_row = true,
+            (c::SQLITE_INSERT, Some(META)) if self.expects_row => self.expects_row = false,
             (c::SQLITE_INSERT, Some(META)) => return Verdict::Ignore,
             _ => {}
         }
@@ -171,7 +172,7 @@ pub(super) fn calls_marker(sql: &str) -> bool {
 }
 
 /// Whether every block of a vector index matches the index's parameters.
-fn is_sound(connection: &Connection, index: &str) -> Result<bool, Code> {
+fn is_valid(connection: &Connection, index: &str) -> Result<bool, Code> {
     let Some(layout) = Layout::of(connection, index)? else {
         return Ok(false);
     };

@@ -14,7 +14,7 @@ const CLOSED_MAX: usize = 1024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdleRule {
     /// A database is closed after this many scans without use.
-    pub looks_max: u64,
+    pub scans_max: u64,
     /// At most this many databases stay open: the most recently used ones.
     pub open_max: usize,
 }
@@ -32,13 +32,13 @@ impl IdleRule {
     ) -> impl Iterator<Item = T> + use<T> {
         open.sort_unstable_by_key(|(used_at, _)| *used_at);
         let many = open.len().saturating_sub(self.open_max);
-        let (excess, looks_max) = (many.max(excess.of(open.len())), self.looks_max);
+        let (excess, scans_max) = (many.max(excess.of(open.len())), self.scans_max);
         let due = open
             .into_iter()
             .enumerate()
             .filter(move |(at, (used_at, _))| {
                 let looks = now.saturating_sub(*used_at);
-                looks > looks_max || (*at < excess && looks > 1)
+                looks > scans_max || (*at < excess && looks > 1)
             });
         due.map(|(_, (_, one))| one).take(CLOSED_MAX)
     }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     const RULE: IdleRule = IdleRule {
-        looks_max: 30,
+        scans_max: 30,
         open_max: 4,
     };
 

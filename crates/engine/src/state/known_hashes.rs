@@ -168,11 +168,11 @@ impl KnownHashes {
     ) -> Result<(), Code> {
         // SQLite reads the page size directly from the file's header, so another buffer size means a corrupt header.
         let Ok(into) = <&mut [u8; PAGE_SIZE]>::try_from(into) else {
-            return Err(self.found("the header of main.db names another page size"));
+            return Err(self.mark_damaged("the header of main.db names another page size"));
         };
         match wal.read_page(page, into) {
             Err(Code(Code::SHORT_READ | Code::CORRUPT)) => {
-                return Err(self.found(&format!("page {page} is missing from main.db-wal")));
+                return Err(self.mark_damaged(&format!("page {page} is missing from main.db-wal")));
             }
             read => read?,
         }
@@ -218,7 +218,7 @@ impl KnownHashes {
 
     /// Marks the database as damaged. Returns the code that fails SQLite's call.
     #[cold]
-    pub(crate) fn found(&self, cause: &str) -> Code {
+    pub(crate) fn mark_damaged(&self, cause: &str) -> Code {
         if self.damage.set(cause.to_owned()).is_ok() {
             let (database, directory) = (self.database, self.directory.display());
             tracing::error!(%database, %directory, cause, "the files of a database are damaged");
@@ -230,7 +230,7 @@ impl KnownHashes {
 
     #[cold]
     fn differs(&self, page: PageNo, file: &str, hash: u64, expected: u64) -> Code {
-        self.found(&format!(
+        self.mark_damaged(&format!(
             "page {page} in {file} has hash {hash:016x}, expected {expected:016x}"
         ))
     }

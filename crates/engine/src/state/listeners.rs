@@ -40,8 +40,8 @@ pub struct Listeners {
 
 /// A guard that removes a listener when dropped. A notification in progress may still reach the listener.
 #[derive(derive_more::Debug)]
-#[debug("Listening({database:?})")]
-pub struct Listening {
+#[debug("ListenerGuard({database:?})")]
+pub struct ListenerGuard {
     listeners: Arc<Listeners>,
     database: LocalId,
     listener: Arc<dyn Listener>,
@@ -49,11 +49,15 @@ pub struct Listening {
 
 impl Listeners {
     /// Adds a listener for a local id. It misses an apply that has begun: see [`Database::wait_for_apply`].
-    pub fn listen(self: &Arc<Self>, database: LocalId, listener: Arc<dyn Listener>) -> Listening {
+    pub fn listen(
+        self: &Arc<Self>,
+        database: LocalId,
+        listener: Arc<dyn Listener>,
+    ) -> ListenerGuard {
         let mut all = self.by_database.write();
         Arc::make_mut(all.entry(database).or_default()).push(Arc::clone(&listener));
         self.count.fetch_add(1, Ordering::SeqCst);
-        Listening {
+        ListenerGuard {
             listeners: Arc::clone(self),
             database,
             listener,
@@ -65,7 +69,7 @@ impl Listeners {
     }
 }
 
-impl Drop for Listening {
+impl Drop for ListenerGuard {
     fn drop(&mut self) {
         let mut all = self.listeners.by_database.write();
         let list = Arc::make_mut(all.entry(self.database).or_default());

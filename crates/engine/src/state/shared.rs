@@ -46,7 +46,7 @@ pub(crate) struct Shared {
     pub(crate) path: DiskPath,
     pub(crate) options: Options,
     pub(crate) known: Arc<KnownHashes>,
-    visible: Mutex<Visible>,
+    visible: Mutex<VisibleState>,
     /// Signalled when the owner records a snapshot or ends its change of the WAL.
     recorded: Condvar,
     pub(crate) files: Arc<SqliteFiles>,
@@ -59,7 +59,7 @@ pub(crate) struct Shared {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Located {
+pub(crate) struct SnapshotInfo {
     pub(crate) position: Position,
     pub(crate) pages: u32,
     /// The version of the page hashes that the snapshot's pages must match.
@@ -67,13 +67,13 @@ pub(crate) struct Located {
 }
 
 #[derive(Debug, Default)]
-struct Visible {
+struct VisibleState {
     /// The applied position, or `None` while the files match no known position.
     position: Option<Position>,
     /// The page count of the applied state.
     pages: u32,
     /// Recent WAL snapshots, newest last. An entry keeps only its key once its dirty pages have been released.
-    snapshots: VecDeque<(WalKey, Option<Located>)>,
+    snapshots: VecDeque<(WalKey, Option<SnapshotInfo>)>,
     /// The dirty pages of the newest snapshot.
     dirty: DirtyPages,
     /// The owner is changing the WAL, so the newest snapshot may be missing from `snapshots`.
@@ -87,7 +87,7 @@ struct Visible {
 
 /// A guard that marks the WAL as being changed, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Injecting<'s>(&'s Shared);
+pub(crate) struct InjectGuard<'s>(&'s Shared);
 
 impl Shared {
     pub(crate) fn new(
@@ -171,9 +171,9 @@ impl Shared {
 
     /// Announces that the WAL is about to change. Keep the guard until after [`Shared::record`]. There is only one owner, so
     /// changes do not overlap.
-    pub(crate) fn inject(&self) -> Injecting<'_> {
+    pub(crate) fn inject(&self) -> InjectGuard<'_> {
         self.visible.lock().injecting = true;
-        Injecting(self)
+        InjectGuard(self)
     }
 
     /// Whether some applied pages are only in memory.
@@ -205,7 +205,7 @@ impl Shared {
     }
 
     /// Looks up a snapshot and its dirty pages. Returns `None` if it is too old to be remembered.
-    pub(crate) fn locate(&self, key: WalKey) -> Option<(Located, DirtyPages)> {
+    pub(crate) fn locate(&self, key: WalKey) -> Option<(SnapshotInfo, DirtyPages)> {
         let mut visible = self.visible.lock();
         let found = visible.find(key);
         if found.is_some() || !visible.injecting || !visible.may_be_unrecorded(key) {
@@ -220,14 +220,14 @@ impl Shared {
         visible.find(key)
     }
 
-    fn wake(&self, visible: &Visible) {
+    fn wake(&self, visible: &VisibleState) {
         if visible.waiting > 0 {
             self.recorded.notify_all();
         }
     }
 }
 
-impl Visible {
+impl VisibleState {
     fn record(&mut self, key: WalKey, position: Option<Position>, pages: u32, version: Version) {
         self.records += 1;
         self.position = position;
@@ -236,7 +236,7 @@ impl Visible {
             self.snapshots.clear();
             return;
         };
-        let located = Located {
+        let located = SnapshotInfo {
             position,
             pages,
             version,
@@ -255,7 +255,7 @@ impl Visible {
         self.snapshots.push_back((key, Some(located)));
     }
 
-    fn find(&self, key: WalKey) -> Option<(Located, DirtyPages)> {
+    fn find(&self, key: WalKey) -> Option<(SnapshotInfo, DirtyPages)> {
         let last = |is_it: &dyn Fn(WalKey) -> bool| {
             self.snapshots.iter().rposition(|(known, _)| is_it(*known))
         };
@@ -274,7 +274,7 @@ impl Visible {
     }
 }
 
-impl Drop for Injecting<'_> {
+impl Drop for InjectGuard<'_> {
     fn drop(&mut self) {
         let mut visible = self.0.visible.lock();
         visible.injecting = false;
@@ -303,7 +303,7 @@ mod tests {
         Shared::new(LocalId::CATALOGUE, path, Options::default(), claim)
     }
 
-    fn locate(shared: &Shared, key: WalKey) -> Option<Located> {
+    fn locate(shared: &Shared, key: WalKey) -> Option<SnapshotInfo> {
         shared.locate(key).map(|(located, _)| located)
     }
 

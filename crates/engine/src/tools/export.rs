@@ -62,7 +62,7 @@ fn dump(
     sql.begin_read().map_err(ReadError::from)?;
     let mut schema = SchemaReader::default();
     read(sql, &SchemaReader::statements(), control, &mut schema).map_err(&failed)?;
-    let mut literal = Literal::new(sql)?;
+    let mut literal = RealParser::new(sql)?;
     let mut dump = Dump::new(schema.finish(options)?, output, |text: &str| {
         literal.read(text)
     });
@@ -93,11 +93,11 @@ fn read<S: ResultSink>(
 }
 
 /// Asks SQLite how it parses a number. For some texts it returns a neighbour of the nearest double.
-struct Literal {
+struct RealParser {
     cast: Prepared,
 }
 
-impl Literal {
+impl RealParser {
     fn new(sql: &Sql) -> Result<Self, ReadError> {
         let connection = sql.connection();
         let compiled = connection.prepare_internal(c"SELECT CAST(?1 AS REAL)");

@@ -13,15 +13,15 @@
 
 use std::io::{self, Read};
 
-use tidemark_host::{DiskFile, DiskPath, if_there};
+use tidemark_host::{DiskFile, DiskPath, if_exists};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::ffi;
 use crate::files::finding::{Finding, Severity};
 use crate::files::genesis;
 use crate::files::hash::{LOCK_PAGE, page_hash};
-use crate::files::positions_journal::{self, Survey};
-use crate::files::{DAMAGED, MAIN, MAIN_NEW, POSITIONS, WAL, is_marked};
+use crate::files::positions_journal::{self, JournalReport};
+use crate::files::{DAMAGED, MAIN, MAIN_NEW, POSITIONS, WAL, is_marked_damaged};
 
 mod stored;
 mod wal;
@@ -54,7 +54,7 @@ pub struct Inspection {
 /// Inspects the database in `directory`, which must be closed. Reads all of it. If its WAL is not empty, the directory needs free
 /// space for a temporary copy.
 pub fn inspect(directory: &DiskPath, id: LocalId, depth: Depth) -> Inspection {
-    let mut seen = Inspection {
+    let mut report = Inspection {
         position: None,
         noted: None,
         pages: 0,
@@ -62,21 +62,26 @@ pub fn inspect(directory: &DiskPath, id: LocalId, depth: Depth) -> Inspection {
         findings: Vec::new(),
     };
     let main_path = directory.join(MAIN);
-    if let Err(error) = look(directory, id, depth, &mut seen) {
-        seen.findings.push(Finding::unread(&main_path, &error));
+    if let Err(error) = inspect_files(directory, id, depth, &mut report) {
+        report.findings.push(Finding::unread(&main_path, &error));
     }
-    seen
+    report
 }
 
-fn look(directory: &DiskPath, id: LocalId, depth: Depth, seen: &mut Inspection) -> io::Result<()> {
+fn inspect_files(
+    directory: &DiskPath,
+    id: LocalId,
+    depth: Depth,
+    report: &mut Inspection,
+) -> io::Result<()> {
     let main_path = directory.join(MAIN);
     let journal_path = directory.join(POSITIONS);
     let wal_path = directory.join(WAL);
-    if is_marked(directory) {
+    if is_marked_damaged(directory) {
         let found = "marked: what lies beside it is not to be believed";
         let expected = "no mark; the node fetches the copy when it runs";
         let finding = Finding::damage(&directory.join(DAMAGED), 0, found, expected);
-        seen.findings.push(finding);
+        report.findings.push(finding);
         return Ok(());
     }
 
@@ -85,23 +90,23 @@ fn look(directory: &DiskPath, id: LocalId, depth: Depth, seen: &mut Inspection) 
         .as_deref()
         .map(|bytes| positions_journal::survey(id, bytes));
     if let Some(survey) = &survey {
-        seen.findings.extend(survey.findings(&journal_path));
-        seen.noted = survey.entries.last().copied();
+        report.findings.extend(survey.findings(&journal_path));
+        report.noted = survey.entries.last().copied();
     }
     let main = match main_path.open() {
         Ok(main) => main,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             if journal.is_some() {
                 let finding = Finding::damage(&main_path, 0, "no file", "a database file");
-                seen.findings.push(finding);
+                report.findings.push(finding);
             } else {
-                seen.position = Some(genesis::position()); // not made yet
+                report.position = Some(genesis::position()); // not made yet
             }
             return Ok(());
         }
         Err(error) => return Err(error),
     };
-    let frames = match if_there(wal_path.open())? {
+    let frames = match if_exists(wal_path.open())? {
         Some(file) => Frames::read(&file, &wal_path)?,
         None => Frames::default(),
     };
@@ -111,7 +116,7 @@ fn look(directory: &DiskPath, id: LocalId, depth: Depth, seen: &mut Inspection) 
         let expected = format!("whole pages of {PAGE_SIZE} bytes");
         let finding = Finding::damage(&main_path, length, format!("{length} bytes"), expected);
         // If the WAL has frames, an interrupted checkpoint can explain the partial page.
-        seen.findings.push(if frames.newest.is_empty() {
+        report.findings.push(if frames.newest.is_empty() {
             finding
         } else {
             finding.unfinished()
@@ -121,7 +126,8 @@ fn look(directory: &DiskPath, id: LocalId, depth: Depth, seen: &mut Inspection) 
     let has_header = main.read_exact_at(&mut header, 0).is_ok();
     if !has_header || header != genesis::PAGE[..20] {
         let (found, expected) = (hex(&header), hex(&genesis::PAGE[..20]));
-        seen.findings
+        report
+            .findings
             .push(Finding::damage(&main_path, 0, found, expected));
     }
 
@@ -130,34 +136,35 @@ fn look(directory: &DiskPath, id: LocalId, depth: Depth, seen: &mut Inspection) 
         main,
         frames,
     };
-    seen.pages = content.pages;
+    report.pages = content.pages;
     let covered = content.frames.newest.keys().filter(|page| page.0 <= whole);
-    seen.covered = u32::try_from(covered.count()).unwrap_or(u32::MAX);
+    report.covered = u32::try_from(covered.count()).unwrap_or(u32::MAX);
     let checksum = match content.checksum() {
         Ok(checksum) => checksum,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             let found = format!("{whole} pages");
             let expected = format!("{} pages", content.pages);
-            seen.findings
+            report
+                .findings
                 .push(Finding::damage(&main_path, length, found, expected));
             return Ok(());
         }
         Err(error) => return Err(error),
     };
     identify(
-        seen,
+        report,
         survey.as_ref(),
         checksum,
         &content.frames,
         (&main_path, &wal_path),
     );
-    structure(seen, directory, &main_path, &content, depth)
+    check_structure(report, directory, &main_path, &content, depth)
 }
 
 /// Finds the content's position in the journal, and reports if there is none or transactions are missing.
 fn identify(
-    seen: &mut Inspection,
-    survey: Option<&Survey>,
+    report: &mut Inspection,
+    survey: Option<&JournalReport>,
     checksum: StateChecksum,
     frames: &Frames,
     (main_path, wal_path): (&DiskPath, &DiskPath),
@@ -165,9 +172,9 @@ fn identify(
     let genesis = [genesis::position()];
     let entries = survey.map_or(&genesis[..], |survey| &survey.entries);
     let at = entries.iter().rposition(|entry| entry.checksum == checksum);
-    seen.position = at.map(|at| entries[at]);
+    report.position = at.map(|at| entries[at]);
     let Some(at) = at else {
-        seen.findings.extend(frames.tail.clone());
+        report.findings.extend(frames.tail.clone());
         let list = |entry: Option<&Position>| entry.map_or("none".to_owned(), Position::to_string);
         let expected = format!(
             "the checksum of one of {} positions from {} to {}",
@@ -175,8 +182,9 @@ fn identify(
             list(entries.first()),
             list(entries.last())
         );
-        let found = format!("checksum {checksum} of {} pages", seen.pages);
-        seen.findings
+        let found = format!("checksum {checksum} of {} pages", report.pages);
+        report
+            .findings
             .push(Finding::damage(main_path, 0, found, expected));
         return;
     };
@@ -184,22 +192,24 @@ fn identify(
     let Some(tail) = &frames.tail else {
         // One missing entry is normal: the journal is written before the WAL.
         if missing > 1 {
-            seen.findings
+            report
+                .findings
                 .push(behind(wal_path, frames.end, entries, at));
         }
         return;
     };
     match missing {
         // No transaction is missing. The WAL's tail is left over from a killed write, whose start later writes overwrote.
-        0 => seen.findings.push(tail.clone().unfinished()),
+        0 => report.findings.push(tail.clone().unfinished()),
         // Only the last write to the WAL is missing.
-        1 => seen.findings.push(tail.clone()),
+        1 => report.findings.push(tail.clone()),
         _ => {
-            seen.findings.push(Finding {
+            report.findings.push(Finding {
                 severity: Severity::Damage,
                 ..tail.clone()
             });
-            seen.findings
+            report
+                .findings
                 .push(behind(wal_path, frames.end, entries, at));
         }
     }
@@ -216,8 +226,8 @@ fn behind(wal_path: &DiskPath, end: u64, entries: &[Position], at: usize) -> Fin
 }
 
 /// Runs SQLite's integrity check on the content.
-fn structure(
-    seen: &mut Inspection,
+fn check_structure(
+    report: &mut Inspection,
     directory: &DiskPath,
     main_path: &DiskPath,
     content: &Content,
@@ -231,7 +241,7 @@ fn structure(
         if let Err(error) = content.write(&beside) {
             let _ = beside.remove_file(); // it may be that there is no room
             let found = format!("no room or no way for a copy that SQLite could look at: {error}");
-            seen.findings.push(Finding {
+            report.findings.push(Finding {
                 found,
                 ..Finding::unread(&beside, &error)
             });
@@ -239,17 +249,18 @@ fn structure(
         }
         &beside
     };
-    let complaints = ffi::check(checked, depth == Depth::Full);
+    let problems = ffi::check(checked, depth == Depth::Full);
     if !content.frames.newest.is_empty() {
         beside.remove_file()?;
     }
-    let complaints = match complaints {
-        Ok(complaints) => complaints,
+    let problems = match problems {
+        Ok(problems) => problems,
         Err(code) => vec![format!("SQLite cannot read it: {}", code.name())],
     };
-    for complaint in complaints {
-        seen.findings
-            .push(Finding::damage(main_path, 0, complaint, "ok"));
+    for problem in problems {
+        report
+            .findings
+            .push(Finding::damage(main_path, 0, problem, "ok"));
     }
     Ok(())
 }
@@ -309,7 +320,7 @@ impl Content {
 }
 
 fn read_if_there(path: &DiskPath) -> io::Result<Option<Vec<u8>>> {
-    let Some(mut file) = if_there(path.open())? else {
+    let Some(mut file) = if_exists(path.open())? else {
         return Ok(None);
     };
     let mut bytes = Vec::new();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidemark_protocol::Value;
 use tidemark_protocol::dump::quoted;
-use tidemark_protocol::layout::{Column, Layout, Shadows};
+use tidemark_protocol::layout::{Column, Layout, ShadowTables};
 use tidemark_protocol::sql::tokens;
 
 use crate::ffi::{Code, Connection, Prepared, Setup, Step, with_writable_schema};
@@ -42,7 +42,7 @@ pub fn table_layout(name: &str, sql: &str) -> Result<Layout, String> {
 struct Scratch(Connection);
 
 /// A row of `PRAGMA table_xinfo`.
-struct Declared {
+struct ColumnInfo {
     id: i64,
     column: Column,
     default: Option<String>,
@@ -76,7 +76,7 @@ impl Scratch {
             false => all.map(Some).collect(),
         };
 
-        for Declared { column, .. } in &mut declared {
+        for ColumnInfo { column, .. } in &mut declared {
             column.is_real = affinity(&column.declared_type, is_strict) == "REAL";
         }
         self.read_defaults(&mut declared, is_strict)?;
@@ -90,7 +90,7 @@ impl Scratch {
         })
     }
 
-    fn read_defaults(&self, declared: &mut [Declared], is_strict: bool) -> Result<(), String> {
+    fn read_defaults(&self, declared: &mut [ColumnInfo], is_strict: bool) -> Result<(), String> {
         // Every stored row has the first column, so its default is never needed.
         let later = declared.iter_mut().skip(1);
         let (mut columns, mut sql) = (Vec::new(), "CREATE TABLE t(x".to_owned());
@@ -127,13 +127,13 @@ impl Scratch {
         let tables = self.query(tables, &[], |row| row.text(0).unwrap_or_default())?;
         // FTS5 calls the columns c0, c1 and so on. It may store only some, and locales beside them.
         let content = format!("{name}_content");
-        let number = |it: &Declared| it.column.name.strip_prefix('c')?.parse().ok();
+        let number = |it: &ColumnInfo| it.column.name.strip_prefix('c')?.parse().ok();
         let fields: Vec<Option<usize>> = self.columns(&content)?.iter().map(number).collect();
         let has_all = fields.iter().flatten().count() == declared.len();
         Ok(Layout {
             columns: declared.into_iter().map(|it| it.column).collect(),
             fields,
-            shadows: Some(Shadows {
+            shadows: Some(ShadowTables {
                 tables,
                 content: has_all.then_some(content),
             }),
@@ -149,10 +149,10 @@ impl Scratch {
         updated.map_err(|code| self.message(code))?.map(drop)
     }
 
-    fn columns(&self, table: &str) -> Result<Vec<Declared>, String> {
+    fn columns(&self, table: &str) -> Result<Vec<ColumnInfo>, String> {
         let columns = self.pragma("table_xinfo", table, |row| {
             let hidden = row.integer(6);
-            matches!(hidden, ORDINARY | STORED).then(|| Declared {
+            matches!(hidden, ORDINARY | STORED).then(|| ColumnInfo {
                 id: row.integer(0),
                 column: Column {
                     name: row.text(1).unwrap_or_default(),

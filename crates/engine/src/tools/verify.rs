@@ -50,9 +50,9 @@ pub enum VerifyError {
 }
 
 /// Clears the `verifying` flag when dropped.
-struct Verifying<'a>(&'a AtomicBool);
+struct VerifyGuard<'a>(&'a AtomicBool);
 
-impl Drop for Verifying<'_> {
+impl Drop for VerifyGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -66,7 +66,7 @@ impl Database {
                 database: self.id(),
             });
         }
-        let _ends = Verifying(&self.verifying);
+        let _ends = VerifyGuard(&self.verifying);
         self.verify_within(VERIFY_RATE, VERIFY_WAIT)
     }
 
@@ -110,7 +110,7 @@ impl Database {
                 pause(due.saturating_sub(begun.elapsed()));
             }
             let page = PageNo(read + 1);
-            snapshot.page_as_it_is(page, &mut image)?;
+            snapshot.page_unchecked(page, &mut image)?;
             computed.0 ^= page_hash(page, &image);
         }
         Ok(Verification {

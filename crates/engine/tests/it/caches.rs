@@ -1,6 +1,6 @@
 //! Cache metrics. Other tests in this process also increase the counters, so only lower bounds are checked.
 
-use tidemark_engine::{CacheFigures, cache_figures};
+use tidemark_engine::{CacheStats, cache_stats};
 
 use crate::support::{Node, Rows, soon, statement};
 
@@ -17,7 +17,7 @@ fn statements_that_are_read_again_and_pages_that_stay_are_hits() {
             .read(&[statement(sql)], &soon(), &mut Rows::default());
         read.unwrap();
     };
-    let before = cache_figures();
+    let before = cache_stats();
     for _ in 0..READS {
         read("SELECT a FROM t");
     }
@@ -25,12 +25,12 @@ fn statements_that_are_read_again_and_pages_that_stay_are_hits() {
         read(&format!("SELECT {number} FROM t"));
     }
     drop(node);
-    let CacheFigures {
+    let CacheStats {
         statement_hits,
         statement_misses,
         page_hits,
         page_misses,
-    } = cache_figures();
+    } = cache_stats();
     assert!(statement_hits - before.statement_hits >= READS - 1);
     assert!(statement_misses - before.statement_misses > READS);
     // Each read hits the root page of the schema or of the table.

@@ -6,7 +6,7 @@ use std::fs;
 use std::sync::{Arc, Barrier};
 use std::thread::{self, JoinHandle};
 
-use tidemark_engine::{CheckpointMode, Copied, Copier};
+use tidemark_engine::{CheckpointMode, Copier, CopyResult};
 use tidemark_host::DiskPath;
 use tidemark_protocol::{PAGE_SIZE, Transaction};
 
@@ -20,7 +20,7 @@ const STOPS: &str = "a copier that stops";
 
 /// Runs a copier that pauses before it copies and before it syncs the database file. Each pause waits twice on `stop`: to signal
 /// arrival, and to resume.
-fn run_with_stops(copier: Copier, stop: &Arc<Barrier>) -> JoinHandle<Copied> {
+fn run_with_stops(copier: Copier, stop: &Arc<Barrier>) -> JoinHandle<CopyResult> {
     for point in ["engine-before-copy", "engine-after-copy"] {
         let stop = Arc::clone(stop);
         fail::cfg_callback(point, move || {
@@ -123,7 +123,7 @@ fn writes_go_on_while_the_wal_is_copied_and_the_power_may_fail() {
 fn nothing_is_lost_between_copiers_and_a_wal_that_starts_over() {
     let mut random = Random(37);
     let (mut node, mut log) = new_node();
-    let mut copying: Option<JoinHandle<Copied>> = None;
+    let mut copying: Option<JoinHandle<CopyResult>> = None;
     let (mut writes, mut copied, mut started_over) = (0, 0, 0);
     // The races depend on scheduling, so loop until each has occurred often enough.
     while writes < 1500 || copied <= 20 || started_over <= 20 {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tidemark_engine::{CheckpointMode, EngineError, ExecuteError, Options, Pinned, ReadError};
+use tidemark_engine::{CheckpointMode, EngineError, ExecuteError, Options, PinnedRead, ReadError};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use crate::support::{Node, Random, Rows, soon, statement};
@@ -200,7 +200,7 @@ fn sound_files_raise_no_alarm_under_writes_checkpoints_and_old_snapshots() {
                             .map(|copier| threads.spawn(|| copier.run()))
                     }
                     4 | 5 => snapshots.push(node.database.snapshot().unwrap()),
-                    6 => pinned.push(Pinned::begin(&node.database).unwrap()),
+                    6 => pinned.push(PinnedRead::begin(&node.database).unwrap()),
                     7..=9 => (snapshots, pinned) = (Vec::new(), Vec::new()),
                     _ => {}
                 }

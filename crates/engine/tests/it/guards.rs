@@ -154,7 +154,7 @@ fn views_may_read_from_each_other_in_a_chain_of_2000() {
     node.commit("CREATE VIEW beside AS SELECT * FROM v0; CREATE VIEW alone AS SELECT 2");
     // In an open transaction the statement is undone alone.
     node.begin();
-    node.try_go_on("CREATE VIEW more AS SELECT * FROM v1999")
+    node.try_step("CREATE VIEW more AS SELECT * FROM v1999")
         .unwrap_err();
     let made = node.run_in_transaction("SELECT count(*) FROM sqlite_schema WHERE name = 'more'");
     assert_eq!(made.integer(), 0);

@@ -10,7 +10,7 @@ impl Node {
         self.owner.begin(&soon()).expect("nothing is open");
     }
 
-    pub(crate) fn try_go_on(&mut self, sql: &str) -> Result<Rows, ExecuteError> {
+    pub(crate) fn try_step(&mut self, sql: &str) -> Result<Rows, ExecuteError> {
         let mut rows = Rows::default();
         let run = self
             .owner
@@ -19,7 +19,7 @@ impl Node {
     }
 
     pub(crate) fn run_in_transaction(&mut self, sql: &str) -> Rows {
-        let ran = self.try_go_on(sql);
+        let ran = self.try_step(sql);
         ran.unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
@@ -93,7 +93,7 @@ fn refused_statement_is_undone_alone() {
         "COMMIT",
         "BEGIN",
     ] {
-        let refused = node.try_go_on(sql);
+        let refused = node.try_step(sql);
         assert!(
             matches!(refused, Err(ExecuteError::Sql(_))),
             "{sql}: {refused:?}"
@@ -105,10 +105,10 @@ fn refused_statement_is_undone_alone() {
             .text(),
         "1"
     );
-    node.try_go_on("INSERT OR ROLLBACK INTO t VALUES(1)")
+    node.try_step("INSERT OR ROLLBACK INTO t VALUES(1)")
         .expect_err("it is there");
     assert!(!node.owner.is_interactive());
-    let over = node.try_go_on("INSERT INTO t VALUES(3)");
+    let over = node.try_step("INSERT INTO t VALUES(3)");
     assert!(
         matches!(over, Err(ExecuteError::NotOpen { .. })),
         "{over:?}"

@@ -3,19 +3,19 @@
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tidemark_engine::{Batch, Database, Listener, Listeners, Listening, Position};
+use tidemark_engine::{Batch, Database, Listener, ListenerGuard, Listeners, Position};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use crate::support::{Node, id};
 
 #[derive(Default)]
-struct Heard {
+struct Recorder {
     database: Weak<Database>,
     batches: Mutex<Vec<Arc<Batch>>>,
     published: Mutex<Vec<Option<Position>>>,
 }
 
-impl Listener for Heard {
+impl Listener for Recorder {
     fn applying(&self, batch: &Arc<Batch>) {
         if let Some(database) = self.database.upgrade() {
             assert_eq!(
@@ -32,11 +32,11 @@ impl Listener for Heard {
     }
 }
 
-fn listen(node: &Node, listeners: &Arc<Listeners>) -> (Arc<Heard>, Listening) {
+fn listen(node: &Node, listeners: &Arc<Listeners>) -> (Arc<Recorder>, ListenerGuard) {
     node.database.set_listeners(listeners);
-    let heard = Arc::new(Heard {
+    let heard = Arc::new(Recorder {
         database: Arc::downgrade(&node.database),
-        ..Heard::default()
+        ..Recorder::default()
     });
     (heard.clone(), listeners.listen(id(), heard))
 }

@@ -1,6 +1,6 @@
 //! Page caches and large transactions keep to the node's budget, and work without it.
 
-use tidemark_engine::{Options, Pinned, ReadError};
+use tidemark_engine::{Options, PinnedRead, ReadError};
 use tidemark_host::budget::{Budget, Holder, Sizes};
 use tidemark_protocol::Statement;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
@@ -56,7 +56,7 @@ fn an_idle_transaction_counts_its_cache_and_its_schema() {
         &options.budget.schema_bytes,
     );
     let before = (caches.used(), schemas.used());
-    let mut pinned = Pinned::begin(&node.database).unwrap();
+    let mut pinned = PinnedRead::begin(&node.database).unwrap();
     pinned
         .read(
             &[statement("SELECT sum(length(hex(b))) FROM t")],
@@ -97,7 +97,7 @@ fn a_schema_is_read_only_for_a_statement_and_only_if_there_is_room() {
         Err(ReadError::Answer(AnswerLimit::Memory))
     ));
     assert!(matches!(
-        Pinned::begin(&node.database),
+        PinnedRead::begin(&node.database),
         Err(ReadError::Answer(AnswerLimit::Memory))
     ));
     assert_eq!(schemas.used(), of_owner);

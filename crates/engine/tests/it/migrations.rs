@@ -187,9 +187,9 @@ fn whatever_fails_the_next_request_has_foreign_keys_again() {
 }
 
 /// Panics at the first row.
-struct Bomb;
+struct PanickingSink;
 
-impl ResultSink for Bomb {
+impl ResultSink for PanickingSink {
     fn begin_row(&mut self) {
         panic!("a row");
     }
@@ -209,7 +209,7 @@ fn after_a_panic_the_next_request_has_foreign_keys_again_and_nothing_happened() 
     )];
     let owner = &mut node.owner;
     let ran = catch_unwind(AssertUnwindSafe(|| {
-        owner.execute(&text, &stamp(), &soon(), &mut Bomb)
+        owner.execute(&text, &stamp(), &soon(), &mut PanickingSink)
     }));
     ran.expect_err("the sink panics");
     assert_enforced(&mut node);

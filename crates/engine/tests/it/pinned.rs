@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use tidemark_engine::{CheckpointMode, Control, Pinned, ReadError};
+use tidemark_engine::{CheckpointMode, Control, PinnedRead, ReadError};
 
 use crate::support::{Node, Rows, TRANSACTION, soon, statement};
 
-fn read(pinned: &mut Pinned, sql: &str) -> Result<i64, ReadError> {
+fn read(pinned: &mut PinnedRead, sql: &str) -> Result<i64, ReadError> {
     let mut rows = Rows::default();
     let read = pinned.read(&[statement(sql)], &soon(), &mut rows);
     read.map(|_| match rows.statements[0].rows.is_empty() {
@@ -21,7 +21,7 @@ fn one_state_is_seen_until_it_is_dropped() {
     const COUNT: &str = "SELECT count(*) FROM t";
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a)");
-    let mut pinned = Pinned::begin(&node.database).unwrap();
+    let mut pinned = PinnedRead::begin(&node.database).unwrap();
     // The snapshot is taken at the first statement.
     let first = node.commit("INSERT INTO t VALUES(1)");
     assert_eq!(pinned.position(), None);
@@ -39,7 +39,7 @@ fn one_state_is_seen_until_it_is_dropped() {
     assert_eq!(report.durable, node.owner.position(), "{report:?}");
     // The connection is reused for other reads, with no state left from the transaction.
     assert_eq!(node.read(COUNT).1.integer(), 2);
-    let mut again = Pinned::begin(&node.database).unwrap();
+    let mut again = PinnedRead::begin(&node.database).unwrap();
     assert_eq!(read(&mut again, COUNT).unwrap(), 2);
 }
 
@@ -48,7 +48,7 @@ fn one_state_is_seen_until_it_is_dropped() {
 #[test]
 fn a_savepoint_is_never_interrupted_after_it_took_effect() {
     let node = Node::new();
-    let mut pinned = Pinned::begin(&node.database).unwrap();
+    let mut pinned = PinnedRead::begin(&node.database).unwrap();
     let spent = Control {
         deadline: std::time::Instant::now(),
         steps_max: Some(0),
@@ -64,7 +64,7 @@ fn a_savepoint_is_never_interrupted_after_it_took_effect() {
 fn what_writes_is_for_the_owner_which_can_repeat_the_savepoints() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a)");
-    let mut pinned = Pinned::begin(&Arc::clone(&node.database)).unwrap();
+    let mut pinned = PinnedRead::begin(&Arc::clone(&node.database)).unwrap();
     let writes = |outcome| matches!(outcome, Err(ReadError::NotReadOnly { statement: 0 }));
     assert!(writes(read(&mut pinned, "INSERT INTO t VALUES(1)")));
     assert!(writes(read(&mut pinned, "DROP TABLE IF EXISTS none")));

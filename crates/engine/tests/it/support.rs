@@ -14,7 +14,7 @@ use tidemark_protocol::{
 
 /// The result of one statement.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Yielded {
+pub(crate) struct StatementOutput {
     pub(crate) columns: Vec<String>,
     pub(crate) rows: Vec<Vec<Value>>,
     pub(crate) statistics: StatementStatistics,
@@ -24,14 +24,14 @@ pub(crate) struct Yielded {
 /// A result sink that collects all rows.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Rows {
-    pub(crate) statements: Vec<Yielded>,
+    pub(crate) statements: Vec<StatementOutput>,
     pub(crate) resets: usize,
     pub(crate) rows_max: Option<u64>,
     pub(crate) connection: Option<ConnectionState>,
 }
 
 impl Rows {
-    fn last(&mut self) -> &mut Yielded {
+    fn last(&mut self) -> &mut StatementOutput {
         self.statements.last_mut().unwrap()
     }
 
@@ -59,7 +59,7 @@ impl ResultSink for Rows {
         self.connection.as_mut()
     }
     fn begin_statement(&mut self) {
-        self.statements.push(Yielded::default());
+        self.statements.push(StatementOutput::default());
     }
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {
         self.last().columns = names.iter().map(|&name| name.to_owned()).collect();

@@ -105,7 +105,7 @@ fn an_index_that_fails_in_an_open_transaction_leaves_no_tables() {
     let mut node = Node::new();
     node.commit("CREATE TABLE v(e F32_BLOB(2)); INSERT INTO v VALUES(vector32('[1, 2, 3]'))");
     node.begin();
-    node.try_go_on(INDEX).unwrap_err();
+    node.try_step(INDEX).unwrap_err();
     assert_eq!(node.run_in_transaction(TABLES).text(), "v");
     node.run_in_transaction("UPDATE v SET e = vector32('[1, 2]')");
     node.run_in_transaction(INDEX);

@@ -1,10 +1,10 @@
 //! Views, and the pages that tracked reads depend on.
 
-use tidemark_engine::{Tracked, View};
+use tidemark_engine::{TrackedRead, View};
 
 use crate::support::{Node, Rows, soon, statement};
 
-fn read(view: &View, sql: &str) -> (Tracked, Rows) {
+fn read(view: &View, sql: &str) -> (TrackedRead, Rows) {
     let mut rows = Rows::default();
     (view.read_tracked(&statement(sql), &soon(), &mut rows), rows)
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::node::Performed;
+use tidemark_protocol::node::OperationResult;
 use tidemark_protocol::{DatabaseId, Failure};
 use tokio::time::Instant;
 use tracing::info;
@@ -63,10 +63,10 @@ impl Subject {
 
     /// Describes a token by its subject and its identifier.
     pub(crate) fn new(name: Option<&str>, token: Option<&str>, owner: Owner) -> Self {
-        let cut = |text: Option<&str>| text.map_or_else(String::new, cut);
+        let truncate = |text: Option<&str>| text.map_or_else(String::new, truncate);
         Self {
-            name: cut(name),
-            token: cut(token),
+            name: truncate(name),
+            token: truncate(token),
             owner,
             busy: AtomicUsize::new(0),
             rows: AtomicU64::new(0),
@@ -92,7 +92,7 @@ impl Principal {
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
@@ -117,14 +117,14 @@ impl Object {
     /// Describes an object by name only: something other than a database, or a database as the request names it.
     pub(crate) fn named(name: &str) -> Self {
         Self {
-            name: cut(name),
+            name: truncate(name),
             database: None,
             source: None,
         }
     }
 
     /// Adds the database that this one is created from.
-    pub(crate) fn out_of(self, source: Option<String>) -> Self {
+    pub(crate) fn with_source(self, source: Option<String>) -> Self {
         Self { source, ..self }
     }
 }
@@ -165,8 +165,8 @@ impl Audit {
         action: &'static str,
         who: Principal,
         object: Object,
-        work: impl Future<Output = Result<Performed, Failure>>,
-    ) -> impl Future<Output = Result<Performed, Failure>> {
+        work: impl Future<Output = Result<OperationResult, Failure>>,
+    ) -> impl Future<Output = Result<OperationResult, Failure>> {
         let work = Box::pin(work);
         let mut event = AuditEvent {
             audit: self.clone(),
@@ -178,11 +178,11 @@ impl Audit {
         async move {
             let done = work.await;
             event.set_outcome(done.as_ref().err());
-            if let Ok(Performed::Database(info)) = &done {
+            if let Ok(OperationResult::Database(info)) = &done {
                 // Take the name from the result: a database that is being undeleted has none until then.
                 event.object.name.clone_from(&info.name);
             }
-            if let Ok(Performed::Erasure(erasure)) = &done {
+            if let Ok(OperationResult::Erasure(erasure)) = &done {
                 event.object.name.clone_from(&erasure.database.name);
             }
             done

@@ -17,7 +17,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use tidemark_host::{DiskFile, DiskPath, Mode, if_there, panic_text};
+use tidemark_host::{DiskFile, DiskPath, Mode, if_exists, panic_text};
 use tidemark_protocol::{DatabaseId, Failure};
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -230,13 +230,13 @@ impl RotatingFile {
         Ok(Self { path, file, bytes })
     }
 
-    fn former(&self) -> DiskPath {
+    fn rotated_path(&self) -> DiskPath {
         self.path.with_extension("former")
     }
 
     fn add(&mut self, line: &[u8]) -> io::Result<()> {
         if self.bytes >= FILE_BYTES_MAX {
-            self.path.rename(&self.former())?;
+            self.path.rename(&self.rotated_path())?;
             self.file = open_to_append(&self.path)?;
             self.bytes = 0;
         }
@@ -249,8 +249,8 @@ impl RotatingFile {
     fn newest(&self, filter: &AuditFilter) -> io::Result<VecDeque<AuditEntry>> {
         let (since, until) = (date(filter.since), date(filter.until));
         let mut found = VecDeque::new();
-        for path in [&self.former(), &self.path] {
-            let Some(text) = if_there(path.read())? else {
+        for path in [&self.rotated_path(), &self.path] {
+            let Some(text) = if_exists(path.read())? else {
                 continue;
             };
             // A line that was cut off is skipped.
@@ -258,7 +258,7 @@ impl RotatingFile {
             let entries = lines.filter_map(|line| serde_json::from_slice::<AuditEntry>(line).ok());
             // All times have the same length, so their texts sort in time order.
             let entries = entries.filter(|entry| since <= entry.time && entry.time < until);
-            for entry in entries.filter(|entry| entry.is_of(filter.database.as_deref())) {
+            for entry in entries.filter(|entry| entry.concerns(filter.database.as_deref())) {
                 if found.len() == filter.count {
                     found.pop_front();
                 }
@@ -271,7 +271,7 @@ impl RotatingFile {
 
 impl AuditEntry {
     /// Whether the entry concerns the database with this name or UUID.
-    fn is_of(&self, database: Option<&str>) -> bool {
+    fn concerns(&self, database: Option<&str>) -> bool {
         let Some(wanted) = database else { return true };
         let names = [&self.object, &self.source];
         names.into_iter().flatten().any(|name| name == wanted)

@@ -19,7 +19,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use tidemark_protocol::{Failure, FailureKind};
 
 use crate::access::audit::Principal;
-use crate::access::keyring::Signed;
+use crate::access::keyring::SignedToken;
 use crate::access::{Keyring, Permissions};
 use crate::http::header::{self, SEC_FETCH_SITE};
 
@@ -27,7 +27,7 @@ use crate::http::header::{self, SEC_FETCH_SITE};
 const AUTH_KEY: HeaderName = HeaderName::from_static("x-auth-key");
 
 /// Who sent a request, and its signed token. A request that is admitted without one may do everything.
-type Identity = (Principal, Result<Option<Signed>, Failure>);
+type Identity = (Principal, Result<Option<SignedToken>, Failure>);
 
 /// Finds the principal and the permissions of a request.
 pub struct Authenticator {

@@ -23,7 +23,7 @@ use tidemark_protocol::{
     Call, DatabaseId, Failure, FailureKind, Freshness, Node, Region, RequestId, Right, Rights,
 };
 
-use self::restrictions::KnownRights;
+use self::restrictions::CachedRights;
 pub use self::sql::Purpose;
 use super::audit::{Audit, Object, Principal};
 use super::transaction_owners::Owners;
@@ -90,7 +90,7 @@ impl Guard {
     }
 
     /// Returns the caller of work that continues in a task of its own.
-    pub fn attach(&self, detached: Detached) -> Caller<'_> {
+    pub fn attach(&self, detached: DetachedCaller) -> Caller<'_> {
         Caller {
             cached: Mutex::new(detached.cached),
             entry: detached.entry,
@@ -114,10 +114,10 @@ impl Guard {
 
     /// Fails unless the token may read history. A change stream needs that, since it includes the old values of rows.
     pub fn check_changes(&self, credential: &Credential) -> Result<(), Failure> {
-        if credential.opens_history() {
+        if credential.allows_history() {
             return Ok(());
         }
-        let failure = only_present("a stream of changes");
+        let failure = history_denied("a stream of changes");
         self.audit.refuse(&credential.who(), None, &failure);
         Err(failure)
     }
@@ -131,7 +131,7 @@ pub struct Caller<'g> {
     pub(crate) who: Principal,
     permissions: Result<Permissions, Failure>,
     /// A signed token's rights on the database that the request named last, since each call needs them.
-    cached: Mutex<Option<KnownRights>>,
+    cached: Mutex<Option<CachedRights>>,
     /// The database that [`Self::resolve`] has found last.
     found: Mutex<Option<DatabaseId>>,
     /// The region of the node that has forwarded the request.
@@ -143,18 +143,18 @@ pub struct Caller<'g> {
 }
 
 /// A caller's owned state, which can move to another task: see [`Guard::attach`].
-pub struct Detached {
+pub struct DetachedCaller {
     route: Route,
     who: Principal,
     permissions: Result<Permissions, Failure>,
     /// Carried along because the database may move to another cell, and then its name cannot be looked up here.
-    cached: Option<KnownRights>,
+    cached: Option<CachedRights>,
     entry: Option<Region>,
 }
 
 impl Caller<'_> {
-    pub fn detach(&self) -> Detached {
-        Detached {
+    pub fn detach(&self) -> DetachedCaller {
+        DetachedCaller {
             route: self.route,
             who: self.who.clone(),
             permissions: self.permissions.clone(),
@@ -311,8 +311,8 @@ impl Caller<'_> {
     pub fn check_history(&self, what: &str) -> Result<(), Failure> {
         match &self.permissions {
             Ok(Permissions::All) => Ok(()),
-            Ok(Permissions::Granted(grants)) if grants.opens_history => Ok(()),
-            Ok(Permissions::Granted(_)) | Err(_) => Err(self.refuse(only_present(what), || None)),
+            Ok(Permissions::Granted(grants)) if grants.allows_history => Ok(()),
+            Ok(Permissions::Granted(_)) | Err(_) => Err(self.refuse(history_denied(what), || None)),
         }
     }
 
@@ -349,7 +349,7 @@ impl Caller<'_> {
     }
 }
 
-fn only_present(what: &str) -> Failure {
+fn history_denied(what: &str) -> Failure {
     let text = format!(
         "The token opens only the present state, so it does not allow {what}: use a token that was made without --no-history"
     );

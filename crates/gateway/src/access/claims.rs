@@ -152,7 +152,7 @@ struct Scope {
 pub(crate) struct Grants {
     rights: Vec<(Databases, Rights)>,
     /// Whether the token may also read past states.
-    pub(super) opens_history: bool,
+    pub(super) allows_history: bool,
     /// The template from which the token's databases are created on first use.
     pub(super) template: Option<String>,
     /// The token has no rights on a database whose tokens were rotated more often than this.
@@ -210,7 +210,7 @@ impl PresentedClaims {
         let history = self.tidemark.as_ref().and_then(|own| own.history);
         Grants {
             rights: self.rights(),
-            opens_history: history.unwrap_or(true),
+            allows_history: history.unwrap_or(true),
             template: self.tidemark.as_ref().and_then(|own| own.template.clone()),
             generation: self.tidemark.as_ref().and_then(|own| own.generation),
             app: None,
@@ -265,7 +265,7 @@ impl Grants {
         Self {
             rights: vec![(Databases::Named(database.to_string()), Right::Read.into())],
             // The token may read past answers that the node still caches. The route refuses to recompute others.
-            opens_history: true,
+            allows_history: true,
             template: None,
             generation: None,
             app: None,
@@ -276,7 +276,7 @@ impl Grants {
     pub(super) fn of_user(user: &User) -> Self {
         Self {
             rights: vec![(Databases::Named(user.database.clone()), Right::Write.into())],
-            opens_history: false,
+            allows_history: false,
             template: user.app.template().map(str::to_owned),
             generation: None,
             app: Some(user.app.name.clone()),
@@ -286,8 +286,8 @@ impl Grants {
     /// Returns the rights that apply to every database.
     pub(crate) fn everywhere(&self) -> Rights {
         let grants = self.rights.iter();
-        let meant = grants.filter(|(databases, _)| *databases == Databases::All);
-        meant.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
+        let matching = grants.filter(|(databases, _)| *databases == Databases::All);
+        matching.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
     }
 
     /// Returns the names and UUIDs of the databases, or `None` if a grant has a pattern.
@@ -327,20 +327,20 @@ impl Grants {
     /// Returns the rights that apply to every name that a pattern can match.
     pub(crate) fn on_all_of(&self, pattern: &NamePattern) -> Rights {
         let grants = self.rights.iter();
-        let meant = grants.filter(|(databases, _)| match databases {
+        let matching = grants.filter(|(databases, _)| match databases {
             Databases::All => true,
             // In libSQL's claims a star is part of a name.
             Databases::Named(name) => pattern.parts() == std::slice::from_ref(name),
             Databases::Like(own) => own.covers(pattern),
         });
-        meant.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
+        matching.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
     }
 
     /// Returns the rights on a database that has these names.
     pub(crate) fn on(&self, names: &[&str]) -> Rights {
         let grants = self.rights.iter();
-        let meant = grants.filter(|(databases, _)| names.iter().any(|name| databases.has(name)));
-        meant.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
+        let matching = grants.filter(|(databases, _)| names.iter().any(|name| databases.has(name)));
+        matching.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
     }
 }
 

@@ -17,7 +17,7 @@ use tidemark_protocol::{Failure, FailureKind, Statement};
 
 use super::audit::{Principal, Subject};
 use super::authenticator::{header_token, unauthenticated};
-use super::keyring::Signed;
+use super::keyring::SignedToken;
 use super::query_claim::QueryClaim;
 use super::{Caller, Grants, Owner, Permissions};
 use crate::gateway::Gateway;
@@ -31,7 +31,7 @@ pub struct Credential {
     version: u64,
     who: Principal,
     /// `None` allows everything.
-    signed: Result<Option<Signed>, Failure>,
+    signed: Result<Option<SignedToken>, Failure>,
     /// The token is limited to one query, and the current statement matches that query.
     has_its_query: bool,
     /// Set for an end user's token, in which case `signed` is an error.
@@ -105,8 +105,8 @@ impl Credential {
     }
 
     /// Whether the token may also read past states.
-    pub fn opens_history(&self) -> bool {
-        self.user.is_none() && !matches!(&self.signed, Ok(Some(signed)) if !signed.opens_history())
+    pub fn allows_history(&self) -> bool {
+        self.user.is_none() && !matches!(&self.signed, Ok(Some(signed)) if !signed.allows_history())
     }
 
     /// Returns when the token expires, in milliseconds since 1970.
@@ -199,7 +199,7 @@ impl Gateway {
         Ok(())
     }
 
-    fn valid<'c>(&self, credential: &'c Credential) -> Result<Option<&'c Signed>, Failure> {
+    fn valid<'c>(&self, credential: &'c Credential) -> Result<Option<&'c SignedToken>, Failure> {
         let signed = credential.signed.as_ref().map_err(Failure::clone)?;
         if let Some(signed) = signed {
             signed.check(self.environment.clock.unix_ms(), |id| {

@@ -21,9 +21,9 @@ use super::query_claim::QueryGrant;
 use super::{Grants, Owner, Permissions, PresentedClaims, TokenKeys};
 
 /// The cache of verified tokens is emptied when it has this many.
-const CHECKED_MAX: usize = 4096;
+const CACHED_MAX: usize = 4096;
 /// A longer token is not cached, and is verified each time.
-const CHECKED_BYTES_MAX: usize = 2048;
+const CACHED_BYTES_MAX: usize = 2048;
 
 /// The tokens and keys that grant access to the API. Clones share them.
 #[derive(Clone, Default)]
@@ -45,12 +45,12 @@ struct Signatures {
     /// The public keys of the token issuers.
     keys: TokenKeys,
     /// Caches the tokens whose signature is valid.
-    checked: RwLock<HashMap<Box<[u8]>, Signed, RandomState>>,
+    checked: RwLock<HashMap<Box<[u8]>, SignedToken, RandomState>>,
 }
 
 /// A signed token that was verified.
 #[derive(Clone)]
-pub(crate) struct Signed {
+pub(crate) struct SignedToken {
     id: Option<Arc<str>>,
     subject: Arc<Subject>,
     grants: Arc<Grants>,
@@ -97,7 +97,7 @@ impl Keyring {
     }
 
     /// Refuses a token that is meant for other services only.
-    pub(crate) fn check_audience(&self, signed: &Signed) -> Result<(), Failure> {
+    pub(crate) fn check_audience(&self, signed: &SignedToken) -> Result<(), Failure> {
         let Some(audience) = &signed.audience else {
             return Ok(());
         };
@@ -129,7 +129,7 @@ impl Keyring {
     }
 
     /// Returns the token if one of the keys has signed it.
-    pub(crate) fn signed(&self, token: &[u8]) -> Result<Signed, Failure> {
+    pub(crate) fn signed(&self, token: &[u8]) -> Result<SignedToken, Failure> {
         let signatures = self.0.signatures.load();
         let Signatures { keys, checked } = &**signatures;
         if keys.is_empty() {
@@ -140,10 +140,10 @@ impl Keyring {
             return Ok(signed.clone());
         }
         drop(known);
-        let signed = Signed::new(&keys.check(token)?);
-        if token.len() <= CHECKED_BYTES_MAX {
+        let signed = SignedToken::new(&keys.check(token)?);
+        if token.len() <= CACHED_BYTES_MAX {
             let mut known = checked.write();
-            if known.len() >= CHECKED_MAX {
+            if known.len() >= CACHED_MAX {
                 known.clear();
             }
             known.insert(token.into(), signed.clone());
@@ -162,7 +162,7 @@ impl fmt::Debug for Keyring {
     }
 }
 
-impl Signed {
+impl SignedToken {
     fn new(presented: &PresentedClaims) -> Self {
         let query = presented.query();
         let grants = match &query {
@@ -193,8 +193,8 @@ impl Signed {
         self.query.as_deref()?.as_ref().ok()
     }
 
-    pub(super) fn opens_history(&self) -> bool {
-        self.grants.opens_history
+    pub(super) fn allows_history(&self) -> bool {
+        self.grants.allows_history
     }
 
     /// Fails if the token has an invalid `query` claim, or permissions that a node cannot enforce.

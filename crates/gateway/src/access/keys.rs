@@ -17,11 +17,11 @@ use super::claims::{Claims, PresentedClaims};
 use super::query_claim::QueryClaim;
 
 /// The DER prefix of an Ed25519 public key (RFC 8410). The raw key follows it.
-const PUBLIC_HEAD: [u8; 12] = [
+const PUBLIC_PREFIX: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
 /// The DER prefix of a private key. This is version 1 of PKCS #8; OpenSSL 3.0, and so many JWT libraries, cannot read version 2.
-const PRIVATE_HEAD: [u8; 16] = [
+const PRIVATE_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 const KEY_BYTES: usize = 32;
@@ -79,7 +79,7 @@ impl TokenKeys {
                     "it is a private key, which nodes must not have: give them the public one",
                 ));
             }
-            let key = item.contents().strip_prefix(&PUBLIC_HEAD);
+            let key = item.contents().strip_prefix(&PUBLIC_PREFIX);
             let key = key.filter(|key| item.tag() == PUBLIC && key.len() == KEY_BYTES);
             let key = key.ok_or_else(|| unusable("want public keys of Ed25519"))?;
             Ok(Key::ed25519(key))
@@ -138,7 +138,7 @@ impl SigningKey {
     pub fn generate() -> Self {
         let key = ring::rand::generate::<[u8; KEY_BYTES]>(&SystemRandom::new());
         let key = key.expect("the operating system has randomness").expose();
-        Self::of(&[&PRIVATE_HEAD[..], &key].concat()).expect("a key that was just made")
+        Self::of(&[&PRIVATE_PREFIX[..], &key].concat()).expect("a key that was just made")
     }
 
     /// Reads a PEM file, as [`Self::private_pem`] or `openssl genpkey -algorithm ed25519` writes it.
@@ -173,7 +173,7 @@ impl SigningKey {
 
     /// Returns the public key as PEM, for the nodes.
     pub fn public_pem(&self) -> String {
-        let der = [&PUBLIC_HEAD[..], &self.public].concat();
+        let der = [&PUBLIC_PREFIX[..], &self.public].concat();
         pem::encode(&pem::Pem::new(PUBLIC, der))
     }
 

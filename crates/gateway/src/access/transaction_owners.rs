@@ -41,7 +41,7 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    fn may_succeed(self, former: Self) -> bool {
+    fn may_replace(self, former: Self) -> bool {
         let keeps = |right| self.rights.has(right) || !former.rights.has(right);
         let content = [Right::Read, Right::Write, Right::Schema];
         self.owner == former.owner && content.into_iter().all(keeps)
@@ -96,7 +96,7 @@ impl Generations {
     fn check(&self, transaction: Transaction, holder: Holder) -> Result<bool, Failure> {
         let former = self.young.get(&transaction);
         match former.or_else(|| self.old.get(&transaction)) {
-            Some(former) if !holder.may_succeed(*former) => {
+            Some(former) if !holder.may_replace(*former) => {
                 let text = "The transaction belongs to another token: continue it with the token that began it, or with \
                             one that has the same subject (sub) and at least the same rights";
                 Err(Failure::new(FailureKind::Forbidden, text))

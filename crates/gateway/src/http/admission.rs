@@ -95,7 +95,7 @@ impl Admission {
     #[cold]
     fn spare(&self, head: &Parts, bytes: usize) -> Result<Reservation, Failure> {
         let spare = self.budget.spare_bytes.try_reserve(holder(head), bytes);
-        spare.ok_or_else(crowded)
+        spare.ok_or_else(low_memory)
     }
 
     /// Takes the extra permit that a long poll needs. Long polls may use at most half of the request permits.
@@ -289,19 +289,19 @@ pub async fn discard(mut body: BodyDataStream) {
 
 /// Returns the failure if this node aborted a body because it was corrupt or memory ran out.
 pub fn body_failure(error: &axum::Error) -> Option<Failure> {
-    crc::as_failure(error).or_else(|| cut_off(error))
+    crc::as_failure(error).or_else(|| memory_failure(error))
 }
 
 /// Returns the failure for input that broke off because the node had no memory for it.
-pub fn cut_off(error: &(dyn Error + 'static)) -> Option<Failure> {
+pub fn memory_failure(error: &(dyn Error + 'static)) -> Option<Failure> {
     let causes = successors(Some(error), |error| (*error).source());
     let mut of_input = causes.filter_map(|error| error.downcast_ref::<io::Error>());
     let is_cut_off = of_input.any(|error| error.kind() == io::ErrorKind::OutOfMemory);
-    is_cut_off.then(crowded)
+    is_cut_off.then(low_memory)
 }
 
 /// Returns D1's overload error, with low memory as the cause. The message fits in a WebSocket close frame.
-fn crowded() -> Failure {
+fn low_memory() -> Failure {
     let mut failure = overloaded();
     failure.message += " This node has too many clients for its memory.";
     failure

@@ -23,7 +23,7 @@ use crate::access::is_loopback;
 use crate::http::paths::APPS;
 
 /// How long a browser may cache the result of a preflight request.
-const REMEMBERED: Duration = Duration::from_secs(3600);
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(3600);
 
 /// A web origin such as `https://app.example`, or `*` for any.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
@@ -99,7 +99,7 @@ pub(crate) async fn answer(router: Router, request: Request) -> Result<Response,
     let cors = CorsLayer::permissive()
         .allow_origin(AllowOrigin::mirror_request())
         .allow_headers(AllowHeaders::mirror_request())
-        .max_age(REMEMBERED);
+        .max_age(PREFLIGHT_MAX_AGE);
     let mut response = cors.layer(router).oneshot(request).await?;
     if let Some(AnyOrigin { vary }) = response.extensions_mut().remove() {
         response.headers_mut().remove(VARY);

@@ -33,7 +33,7 @@ pub struct SocketPermit {
 }
 
 /// Adds one to a gauge until it is dropped.
-pub struct Counted(Gauge);
+pub struct GaugeGuard(Gauge);
 
 impl Sockets {
     pub(crate) fn new(budget: Arc<Budget>, registry: &mut Registry) -> Self {
@@ -74,14 +74,14 @@ impl Sockets {
     }
 }
 
-impl Counted {
+impl GaugeGuard {
     pub fn new(gauge: &Gauge) -> Self {
         gauge.inc();
         Self(gauge.clone())
     }
 }
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }

@@ -75,7 +75,7 @@ mod tests {
 
     /// Operators' queries depend on the bounds of the buckets.
     #[test]
-    fn it_is_told_as_the_librarys_own_histogram_would_be() {
+    fn encodes_like_the_librarys_histogram() {
         let (ours, theirs) = (
             Durations::default(),
             Histogram::new(exponential_buckets(50e-6, 2.0, 20)),
@@ -86,14 +86,14 @@ mod tests {
             ours.observe(Duration::from_micros(us));
             theirs.observe(Duration::from_micros(us).as_secs_f64());
         }
-        let told = |registry: &Registry| {
+        let encoded = |registry: &Registry| {
             let mut text = String::new();
             encode(&mut text, registry).expect("a String takes every write");
             text
         };
         let mut registry = Registry::default();
         registry.register("took", "Time", ours);
-        let ours = told(&registry);
+        let ours = encoded(&registry);
         let mut registry = Registry::default();
         registry.register("took", "Time", theirs);
         // Leave the sum out of the comparison, since its last digits may differ.
@@ -101,6 +101,6 @@ mod tests {
             let lines = text.lines().filter(|line| !line.starts_with("took_sum"));
             lines.map(str::to_owned).collect::<Vec<_>>()
         };
-        assert_eq!(counts(&ours), counts(&told(&registry)));
+        assert_eq!(counts(&ours), counts(&encoded(&registry)));
     }
 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tidemark_host::budget::Budget;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::Place;
+use super::Slot;
 use super::write_timeout::WriteTimeout;
 use crate::http::admission::SMALL_INPUT_BYTES_MAX;
 
@@ -26,7 +26,7 @@ const READ_BYTES_MAX: usize = (16 << 10) - 1;
 pub(super) struct BoundedStream<S> {
     stream: S,
     budget: Arc<Budget>,
-    place: Arc<Mutex<Place>>,
+    slot: Arc<Mutex<Slot>>,
     /// The bytes that were read since the last write.
     unanswered: usize,
     /// Input was dropped for lack of memory, so all later reads must fail.
@@ -38,13 +38,13 @@ impl<S> BoundedStream<S> {
     pub(super) fn new(
         stream: S,
         budget: Arc<Budget>,
-        place: Arc<Mutex<Place>>,
+        slot: Arc<Mutex<Slot>>,
         write_wait: Duration,
     ) -> Self {
         Self {
             stream,
             budget,
-            place,
+            slot,
             unanswered: 0,
             is_cut_off: false,
             write_timeout: WriteTimeout::new(write_wait),
@@ -52,8 +52,8 @@ impl<S> BoundedStream<S> {
     }
 
     fn is_of_node(&self) -> bool {
-        let place = self.place.lock();
-        place.has_served_node || (place.protocol == Protocol::WebSocket && place.socket.is_none())
+        let slot = self.slot.lock();
+        slot.has_served_node || (slot.protocol == Protocol::WebSocket && slot.socket.is_none())
     }
 }
 
@@ -73,7 +73,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for BoundedStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        if buffer.remaining() > READ_BYTES_MAX && self.place.lock().protocol == Protocol::Http1 {
+        if buffer.remaining() > READ_BYTES_MAX && self.slot.lock().protocol == Protocol::Http1 {
             let mut part = ReadBuf::new(buffer.initialize_unfilled_to(READ_BYTES_MAX));
             ready!(Pin::new(&mut self.stream).poll_read(cx, &mut part))?;
             let read = part.filled().len();
@@ -140,14 +140,14 @@ mod tests {
     use super::*;
 
     fn endless(budget: &Arc<Budget>, protocol: Protocol) -> impl AsyncRead + AsyncWrite {
-        let place = Place {
+        let slot = Slot {
             protocol,
-            ..Place::default()
+            ..Slot::default()
         };
         BoundedStream::new(
             join(repeat(7), sink()),
             Arc::clone(budget),
-            Arc::new(place.into()),
+            Arc::new(slot.into()),
             Duration::ZERO,
         )
     }

@@ -77,7 +77,7 @@ pub(super) async fn serve(
             biased;
             () = signals.cut.cancelled(), if is_closing => return,
             () = signals.closing.cancelled(), if !is_closing => true,
-            Some(_) = streams.join_next() => service.leaving.load(Ordering::Acquire),
+            Some(_) = streams.join_next() => service.stopping.load(Ordering::Acquire),
             Some(work) = opened.recv() => {
                 let permits = usize::from(!streams.is_empty());
                 let permit = service.streams.try_reserve(permits);

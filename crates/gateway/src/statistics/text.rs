@@ -11,7 +11,7 @@ use tidemark_protocol::sql::{Token, TokenKind, tokens};
 /// Longest text that is kept, in bytes.
 const TEXT_BYTES_MAX: usize = 2048;
 /// The number of bytes that are examined, over all texts of a request.
-pub(super) const LOOKED_AT_BYTES_MAX: usize = 16 << 10;
+pub(super) const SCANNED_BYTES_MAX: usize = 16 << 10;
 /// This marks text that was left out.
 const MORE: &str = " …";
 
@@ -19,7 +19,7 @@ const MORE: &str = " …";
 pub(crate) fn without_literals(statements: &[Statement]) -> String {
     let mut all = String::new();
     let mut before = None;
-    let mut budget = LOOKED_AT_BYTES_MAX;
+    let mut budget = SCANNED_BYTES_MAX;
     for statement in statements {
         let beyond = statement.sql.len() > budget || all.len() > TEXT_BYTES_MAX;
         if !all.is_empty() && beyond {
@@ -51,19 +51,19 @@ pub fn is_cut(text: &str) -> bool {
 /// Replaces each literal by `?`, and each comment or run of blanks by one blank. It drops what is not SQL or exceeds
 /// the budget, since that may hold private data.
 fn replaced(sql: &str, budget: &mut usize) -> String {
-    let looked_at = &sql[..sql.floor_char_boundary(*budget)];
-    *budget -= looked_at.len().min(*budget);
-    if looked_at.len() < sql.len() {
+    let scanned = &sql[..sql.floor_char_boundary(*budget)];
+    *budget -= scanned.len().min(*budget);
+    if scanned.len() < sql.len() {
         *budget = 0;
     }
-    let tokens: Vec<_> = tokens(looked_at).collect();
+    let tokens: Vec<_> = tokens(scanned).collect();
     let is_closed = tokens
         .last()
         .is_none_or(|last| last.kind != TokenKind::Unclosed);
     // Drop the last token of a truncated text, since it may be incomplete.
-    let whole = is_closed && looked_at.len() == sql.len();
+    let whole = is_closed && scanned.len() == sql.len();
     let count = tokens.len().saturating_sub(usize::from(!whole));
-    let mut text = write(&tokens[..count], looked_at.len());
+    let mut text = write(&tokens[..count], scanned.len());
     if !whole {
         text.push_str(MORE);
     }
@@ -138,11 +138,7 @@ mod tests {
     use super::*;
 
     fn check(sql: &str, want: &str) {
-        assert_eq!(
-            replaced(sql, &mut LOOKED_AT_BYTES_MAX.clone()),
-            want,
-            "{sql}"
-        );
+        assert_eq!(replaced(sql, &mut SCANNED_BYTES_MAX.clone()), want, "{sql}");
     }
 
     #[test]
@@ -189,7 +185,7 @@ mod tests {
             "SELECT 1, 'secret".to_owned(),
             format!("SELECT '{}'", "secret".repeat(10_000)),
         ] {
-            let text = replaced(&sql, &mut LOOKED_AT_BYTES_MAX.clone());
+            let text = replaced(&sql, &mut SCANNED_BYTES_MAX.clone());
             assert!(!text.contains("secret"), "{text}");
         }
     }

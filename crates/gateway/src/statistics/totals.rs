@@ -12,7 +12,7 @@ const DIGITS: u8 = 1;
 
 /// The totals of one database's requests in one hour.
 #[derive(Clone, Debug, Default)]
-pub struct HourFigures {
+pub struct HourStats {
     /// Requests that wrote nothing.
     pub read_queries: u64,
     /// Requests that wrote.
@@ -26,7 +26,7 @@ pub struct HourFigures {
     durations: Option<Histogram<u32>>,
 }
 
-impl HourFigures {
+impl HourStats {
     /// Counts a request. Returns whether it allocated the histogram, which it does only if `has_room`.
     pub(super) fn add(&mut self, tally: &Tally, answer_bytes: u64, has_room: bool) -> bool {
         match tally.wrote {
@@ -78,7 +78,7 @@ impl HourFigures {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct QueryFigures {
+pub struct QueryStats {
     /// How often the query ran.
     pub count: u64,
     pub rows_read: u64,
@@ -88,7 +88,7 @@ pub struct QueryFigures {
     pub duration: Duration,
 }
 
-impl QueryFigures {
+impl QueryStats {
     pub(super) fn add(&mut self, tally: &Tally) {
         self.merge(&Self {
             count: 1,

@@ -23,7 +23,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// The free space is checked each time that a file has grown by this much.
-const LOOK_EVERY_BYTES: u64 = 4 << 20;
+const CHECK_EVERY_BYTES: u64 = 4 << 20;
 /// Bytes that are read at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The minimum disk space charged for a file.
@@ -139,7 +139,7 @@ impl Spool {
             .map_err(io_at("make"))?;
         Ok(SpoolWriter {
             file,
-            looked_at: None,
+            checked_at: None,
             keeps_to_share: false,
             spooled: SpoolFile {
                 path,
@@ -157,10 +157,10 @@ impl Spool {
     }
 
     /// Reserves a slot and the minimum size for a new file.
-    fn count(self: &Arc<Self>) -> Result<Counted, SpoolError> {
+    fn count(self: &Arc<Self>) -> Result<FileQuota, SpoolError> {
         let budget = &self.config.budget;
         let (files, max) = (&budget.spool_files, budget.spool_files.size());
-        let mut counted = Counted {
+        let mut counted = FileQuota {
             spool: Arc::clone(self),
             bytes: Reservation::empty(budget.spool_bytes.clone(), Holder::NODE),
             _file: files
@@ -221,7 +221,7 @@ impl Spool {
 
     fn check_disk(&self) -> Result<(), SpoolError> {
         let (free, min) = (self.free_bytes()?, self.config.free_bytes_min);
-        if free < min.saturating_add(LOOK_EVERY_BYTES) {
+        if free < min.saturating_add(CHECK_EVERY_BYTES) {
             return Err(SpoolError::LowDisk { free, min });
         }
         Ok(())
@@ -242,7 +242,7 @@ pub fn io_at(doing: &'static str) -> impl Fn(io::Error) -> SpoolError {
 pub struct SpoolWriter {
     file: DiskFile,
     /// The size of the file when the free space was last checked.
-    looked_at: Option<u64>,
+    checked_at: Option<u64>,
     keeps_to_share: bool,
     spooled: SpoolFile,
 }
@@ -258,13 +258,13 @@ impl SpoolWriter {
 
     pub fn write(&mut self, piece: &[u8]) -> Result<(), SpoolError> {
         let spooled = &mut self.spooled;
-        let looked_at = self.looked_at;
-        if looked_at.is_none_or(|at| spooled.bytes - at >= LOOK_EVERY_BYTES) {
+        let checked_at = self.checked_at;
+        if checked_at.is_none_or(|at| spooled.bytes - at >= CHECK_EVERY_BYTES) {
             spooled.counted.spool.check_disk()?;
             if self.keeps_to_share {
                 spooled.counted.spool.check_share()?;
             }
-            self.looked_at = Some(spooled.bytes);
+            self.checked_at = Some(spooled.bytes);
         }
         let bytes = piece.len() as u64;
         spooled.counted.grow_to(spooled.bytes + bytes)?;
@@ -290,18 +290,18 @@ impl SpoolWriter {
 pub struct SpoolFile {
     path: DiskPath,
     bytes: u64,
-    counted: Counted,
+    counted: FileQuota,
 }
 
 /// A file's reservations against the spool's limits.
 #[derive(Debug)]
-struct Counted {
+struct FileQuota {
     spool: Arc<Spool>,
     bytes: Reservation,
     _file: Reservation,
 }
 
-impl Counted {
+impl FileQuota {
     fn grow_to(&mut self, bytes: u64) -> Result<(), SpoolError> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         if self

@@ -8,16 +8,16 @@ use std::io::{self, BufRead as _, BufReader, ErrorKind, Write};
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::Offset;
-use tidemark_host::{DiskPath, Mode, if_there};
+use tidemark_host::{DiskPath, Mode, if_exists};
 use tidemark_protocol::usage::DatabaseUsage;
 
 use super::add;
 
 /// The number of past days whose files are kept.
 const DAYS_KEPT: usize = 35;
-/// A file is compacted once it exceeds this multiple of its last compacted size, and [`SUMMED_BYTES_MIN`].
+/// A file is compacted once it exceeds this multiple of its last compacted size, and [`COMPACT_BYTES_MIN`].
 const GROWTH_MAX: u64 = 4;
-const SUMMED_BYTES_MIN: u64 = 1 << 20;
+const COMPACT_BYTES_MIN: u64 = 1 << 20;
 
 /// A day in UTC.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, derive_more::Display)]
@@ -49,7 +49,7 @@ pub(super) struct Files {
     /// The day to which the unsaved counts belong.
     day: Day,
     /// The size of the current file after its last compaction.
-    summed_bytes: u64,
+    compacted_bytes: u64,
 }
 
 impl Files {
@@ -57,7 +57,7 @@ impl Files {
         Self {
             folder,
             day: today,
-            summed_bytes: 0,
+            compacted_bytes: 0,
         }
     }
 
@@ -90,7 +90,7 @@ impl Files {
         let is_new = !path.try_exists()?;
         if is_new {
             self.folder.create_dir_all()?;
-            self.summed_bytes = 0;
+            self.compacted_bytes = 0;
         }
         let mut file = path.open_with(Mode {
             may_fail: true,
@@ -103,10 +103,10 @@ impl Files {
             self.folder.parent().map_or(Ok(()), |it| it.sync())?;
             self.remove_old(day)?;
         }
-        if file.size()? > SUMMED_BYTES_MIN.max(GROWTH_MAX * self.summed_bytes) {
+        if file.size()? > COMPACT_BYTES_MIN.max(GROWTH_MAX * self.compacted_bytes) {
             let sum = self.read(day)?;
             path.try_replace_with(|out| write_lines(&sum, out))?;
-            self.summed_bytes = path.size()?;
+            self.compacted_bytes = path.size()?;
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Files {
 
     /// Lists the days that have a file, oldest first.
     pub(super) fn days(&self) -> io::Result<Vec<Day>> {
-        let paths = if_there(self.folder.list())?.unwrap_or_default();
+        let paths = if_exists(self.folder.list())?.unwrap_or_default();
         let mut days = Vec::from_iter(paths.iter().filter_map(|path| Day::parse(path.name())));
         days.sort_unstable();
         Ok(days)
@@ -201,7 +201,7 @@ mod tests {
             files.save(|| counts(250), today).unwrap();
         }
         let path = files.path(today);
-        assert!(path.size().unwrap() < SUMMED_BYTES_MIN);
+        assert!(path.size().unwrap() < COMPACT_BYTES_MIN);
         path.open_with(Mode::APPEND)
             .unwrap()
             .write_all(b"{\"uuid\":\"01")

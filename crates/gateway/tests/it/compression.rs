@@ -63,7 +63,7 @@ async fn long_answers_are_compressed_on_request_also_when_forwarded() {
 async fn node_gets_a_compressed_answer_only_if_it_asks_itself() {
     let primary = Server::leading().await;
     primary.node.script([rows(1000), rows(1000)]);
-    let ask = |header| primary.query(SELECT).header(header, "zstd").passed_on();
+    let ask = |header| primary.query(SELECT).header(header, "zstd").forwarded();
     let old = ask("accept-encoding").await;
     old.result();
     let new = ask("tidemark-accept-encoding").await;

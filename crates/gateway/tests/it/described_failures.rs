@@ -11,11 +11,12 @@ use tidemark_gateway::{
 };
 use tidemark_host::budget::{Budget, Pool, Sizes};
 use tidemark_host::{Environment, SystemDisk, TcpConnector, ThreadPool};
-use tidemark_protocol::changes::{ChangeSource, ChangesRequest, Opened};
+use tidemark_protocol::changes::{ChangeSource, ChangesRequest, OpenOutcome};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::live::{QuerySource, Read, ReadOutcome, Subscription, Update, Watch};
 use tidemark_protocol::node::{
-    self, DatabaseInfo, DatabaseList, DeletedDatabase, ListDatabases, NodeStatus, Performed, Role,
+    self, DatabaseInfo, DatabaseList, DeletedDatabase, ListDatabases, NodeStatus, OperationResult,
+    Role,
 };
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
@@ -84,7 +85,7 @@ impl Subscription for Failing {
 
 #[async_trait]
 impl ChangeSource for Failing {
-    async fn open(&self, _: DatabaseId, _: ChangesRequest) -> Result<Opened, Failure> {
+    async fn open(&self, _: DatabaseId, _: ChangesRequest) -> Result<OpenOutcome, Failure> {
         self.fail()
     }
 }
@@ -98,7 +99,11 @@ impl Sql for Failing {
 
 #[async_trait]
 impl Admin for Failing {
-    async fn perform(&self, _: Call, operation: node::Operation) -> Result<Performed, Failure> {
+    async fn perform(
+        &self,
+        _: Call,
+        operation: node::Operation,
+    ) -> Result<OperationResult, Failure> {
         if matches!(
             operation,
             node::Operation::Export(..) | node::Operation::BookmarkAt(..)
@@ -158,15 +163,15 @@ impl Health for Failing {
 }
 
 /// Nothing is random and no time passes.
-struct Still;
+struct FixedHost;
 
-impl Random for Still {
+impl Random for FixedHost {
     fn bytes16(&self) -> [u8; 16] {
         [1; 16]
     }
 }
 
-impl Clock for Still {
+impl Clock for FixedHost {
     fn unix_ms(&self) -> u64 {
         0
     }
@@ -202,8 +207,8 @@ async fn serve(kind: FailureKind, key: &SigningKey) -> Api {
     let environment = Environment {
         budget: Budget::new(sizes),
         threads: Arc::new(ThreadPool::new(Pool::new(1))),
-        clock: Arc::new(Still),
-        random: Arc::new(Still),
+        clock: Arc::new(FixedHost),
+        random: Arc::new(FixedHost),
         connector: Arc::new(TcpConnector),
         disk: Arc::new(SystemDisk),
     };

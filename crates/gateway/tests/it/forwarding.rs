@@ -10,7 +10,7 @@ use serde_json::json;
 use tidemark_protocol::crc::{MessageCrc, body_crc};
 use tidemark_protocol::{Failure, FailureKind, OnMiss, ReadContract, RequestId};
 use tidemark_test_gateway::double::{KNOWN, Reply, bookmark};
-use tidemark_test_gateway::server::{DATABASES, nobody, until};
+use tidemark_test_gateway::server::{DATABASES, dead_url, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -124,7 +124,7 @@ async fn request_without_a_name_gets_one_on_the_way() {
 #[tokio::test]
 async fn request_that_was_damaged_between_nodes_is_not_run() {
     let primary = Server::leading().await;
-    let passed = || primary.query(INSERT).passed_on();
+    let passed = || primary.query(INSERT).forwarded();
     for damaged in [
         passed().header("x-d1-bookmark", "first-primary"),
         passed().body(INSERT.replace("into t", "into u")),
@@ -213,7 +213,7 @@ async fn request_is_passed_on_once_only() {
     let primary = Server::leading().await;
     let replica = Server::replica_of(&primary.base).await;
     replica.node.script([Reply::Forward]);
-    let from = tidemark_test_gateway::server::TestRequest::passed_on;
+    let from = tidemark_test_gateway::server::TestRequest::forwarded;
     from(replica.query(INSERT))
         .await
         .failure(503, 7905, "unavailable");
@@ -241,7 +241,7 @@ async fn nodes_that_believe_in_each_other_stop_after_one_hop() {
 
 #[tokio::test]
 async fn primary_that_cannot_be_reached_is_unavailable() {
-    let replica = Server::replica_of(&nobody().await).await;
+    let replica = Server::replica_of(&dead_url().await).await;
     replica.node.script([Reply::Forward]);
     let got = replica.query(INSERT).await;
     got.failure(503, 7905, "unavailable");
@@ -254,7 +254,7 @@ async fn primary_that_cannot_be_reached_is_unavailable() {
     got.failure(503, 7905, "unavailable");
     assert_eq!(got.header("retry-after"), Some("1"));
 
-    let follower = follower_of(&nobody().await).await;
+    let follower = follower_of(&dead_url().await).await;
     follower
         .node
         .script(std::iter::repeat_n(Reply::Forward, 100));
@@ -284,12 +284,12 @@ async fn answer_of_a_leader_that_stops_is_waited_for() {
     let asking = tokio::spawn(follower.query(INSERT).send());
     let (mut stream, _) = listener.accept().await.unwrap();
     drop(listener);
-    learns(&follower, None).await;
+    switch_leader(&follower, None).await;
     // Wait until a second follower, started later, has given up on a silent node. By then the first follower has tried a health check too.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let other = follower_of(&format!("http://{}", silent.local_addr().unwrap())).await;
     let given_up = tokio::spawn(other.query(INSERT).send());
-    learns(&other, None).await;
+    switch_leader(&other, None).await;
     given_up.await.unwrap().failure(424, 7904, "unknown");
     stream.write_all(no_content().as_bytes()).await.unwrap();
     assert_eq!(asking.await.unwrap().status, 204);
@@ -302,13 +302,13 @@ async fn node_that_leads_no_more_passes_on_what_it_had_let_in() {
     deposed.node.set_election_wait(Duration::from_secs(2));
     deposed.node.script([not_leading(), Reply::Forward]);
     let asking = tokio::spawn(deposed.query(INSERT).send());
-    learns(&deposed, Some(successor.base.clone())).await;
+    switch_leader(&deposed, Some(successor.base.clone())).await;
     asking.await.unwrap().result();
     assert_eq!(successor.node.executed().len(), 1);
 
     // A request that was already forwarded is not forwarded again: its sender finds the leader. An outage is not retried either.
     deposed.node.script([not_leading()]);
-    let passed = deposed.query(INSERT).passed_on();
+    let passed = deposed.query(INSERT).forwarded();
     passed.await.failure(503, 7905, "unavailable");
     let outage = Failure::new(FailureKind::Unavailable, "no majority");
     let outage = Reply::Fail(outage.retry_after(Duration::from_secs(1)));
@@ -427,7 +427,7 @@ async fn databases_are_the_primarys_business() {
 #[tokio::test]
 async fn catalogue_is_looked_up_here_when_the_primary_is_gone() {
     for base in [
-        nobody().await,
+        dead_url().await,
         upstream(|stream, _| async { drop(stream) }).await,
     ] {
         let replica = Server::replica_of(&base).await;
@@ -503,7 +503,7 @@ fn not_leading() -> Reply {
 }
 
 /// Switches `follower` to `leader` once it has received a request.
-async fn learns(follower: &Server, leader: Option<String>) {
+async fn switch_leader(follower: &Server, leader: Option<String>) {
     until(|| !follower.node.executed().is_empty()).await;
     follower.node.follow(leader);
 }
@@ -513,12 +513,12 @@ async fn what_a_dead_or_deposed_leader_did_not_do_is_done_by_its_successor() {
     let done = || Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
     let deposed = Server::leading().await;
     deposed.node.script([not_leading()]);
-    for old in [nobody().await, deposed.base.clone()] {
+    for old in [dead_url().await, deposed.base.clone()] {
         let successor = Server::leading().await;
         successor.node.script([done()]);
         let follower = follower_of(&old).await;
         let asking = tokio::spawn(follower.query(INSERT).send());
-        learns(&follower, Some(successor.base.clone())).await;
+        switch_leader(&follower, Some(successor.base.clone())).await;
         assert_eq!(asking.await.unwrap().result(), json!([{"results": []}]));
         let [done] = successor.node.executed().try_into().unwrap();
         if let [refused] = &deposed.node.executed()[..] {
@@ -539,12 +539,12 @@ async fn what_a_dead_or_deposed_leader_did_not_do_is_done_by_its_successor() {
 
 #[tokio::test]
 async fn follower_that_is_elected_does_itself_what_it_had_passed_on() {
-    let follower = Server::replica_of(&nobody().await).await;
+    let follower = Server::replica_of(&dead_url().await).await;
     follower.node.set_election_wait(Duration::from_secs(2));
     let answer = Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
     follower.node.script([Reply::Forward, answer]);
     let asking = tokio::spawn(follower.query(INSERT).send());
-    learns(&follower, None).await;
+    switch_leader(&follower, None).await;
     assert_eq!(asking.await.unwrap().result(), json!([{"results": []}]));
     assert_eq!(follower.node.executed().len(), 2);
 }
@@ -570,7 +570,7 @@ async fn follower_that_is_elected_repeats_a_read_that_its_leader_did_not_answer(
     let answer = Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
     follower.node.script([Reply::Forward, answer]);
     let asking = tokio::spawn(follower.query(r#"{"sql":"select 1"}"#).send());
-    learns(&follower, None).await;
+    switch_leader(&follower, None).await;
     assert_eq!(asking.await.unwrap().result(), json!([{"results": []}]));
     assert_eq!(follower.node.executed().len(), 2);
 }
@@ -684,7 +684,7 @@ async fn leader_that_speaks_of_an_outage_is_believed() {
 /// Two nodes that each take the other for the leader must not forward in a loop.
 #[tokio::test]
 async fn search_for_a_leader_ends_and_never_goes_in_circles() {
-    let one = follower_of(&nobody().await).await;
+    let one = follower_of(&dead_url().await).await;
     let other = follower_of(&one.base).await;
     one.node.follow(Some(other.base.clone()));
     for server in [&one, &other] {

@@ -14,7 +14,7 @@ use tidemark_gateway::ServeConfig;
 use tidemark_net::{Certificate, PlainHttp, TlsListener, Trust};
 use tidemark_protocol::changes::Since;
 use tidemark_protocol::node::Role;
-use tidemark_test_gateway::changes::{CHANGES, Script, flood};
+use tidemark_test_gateway::changes::{CHANGES, Script, fill_buffers};
 use tidemark_test_gateway::double::{Double, Reply};
 use tidemark_test_gateway::server::{DATABASES, Serving, WAIT_MAX, in_time, until};
 use tokio::io::AsyncReadExt;
@@ -222,7 +222,7 @@ async fn streams_of_changes_leave_the_places_of_queries_and_do_not_delay_a_stop(
                 .await
                 .unwrap(),
         );
-        flood(&script.stream(Since::Now).await);
+        fill_buffers(&script.stream(Since::Now).await);
     }
     assert_eq!(list(&mut client, "localhost").await, 200);
     assert_eq!(

@@ -33,7 +33,7 @@ use super::base_image::markers;
 use super::files::failed;
 use super::peer::{Peer, PeerError};
 use super::restore_test::has_failed_test;
-use super::retention::{note_deleted, noted_deleted};
+use super::retention::{mark_deleted, read_deleted_ms};
 use super::routes::Listing;
 use super::shared::Shared;
 use super::{Archive, HistoryError, PAGES, disk_space};
@@ -41,9 +41,9 @@ use crate::Databases;
 
 /// This file holds the time of the last gap that was backfilled from all members, in milliseconds since 1970.
 const FETCHED: &str = "fetched";
-/// The retry backoff grows from `AGAIN_MIN` to `AGAIN_MAX`.
-const AGAIN_MIN: Duration = Duration::from_millis(200);
-const AGAIN_MAX: Duration = Duration::from_secs(60);
+/// The retry backoff grows from `RETRY_MIN` to `RETRY_MAX`.
+const RETRY_MIN: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(60);
 /// A sentinel that the gap counter never reaches.
 const NEVER: usize = usize::MAX;
 
@@ -111,7 +111,7 @@ enum FetchError {
     Jurisdiction(Failure),
     /// The member's files are corrupt, or have diverged from the local history. A retry would not help.
     #[error(transparent)]
-    Unsound(ArchiveError),
+    Corrupt(ArchiveError),
     #[error("the history here changed meanwhile")]
     Changed,
 }
@@ -127,7 +127,7 @@ impl From<ArchiveError> for FetchError {
         if matches!(error, ArchiveError::Io { .. }) {
             Self::History(error.into())
         } else {
-            Self::Unsound(error)
+            Self::Corrupt(error)
         }
     }
 }
@@ -180,21 +180,21 @@ impl Archive {
             let seen = gaps();
             since_ms = self.shared.coverage.lock().since_ms;
             let mut answered = HashSet::new();
-            let mut backoff = Backoff::new(AGAIN_MIN, AGAIN_MAX);
+            let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
             // Gaps may follow each other quickly, so the task sleeps for as long as it has worked.
             while seen == gaps() {
                 let (begun, again) = (Instant::now(), backoff.pause());
                 if self
-                    .ask_members(databases, peers(), seen, &mut answered, again)
+                    .fetch_from_all(databases, peers(), seen, &mut answered, again)
                     .await
                 {
                     done = seen;
                     if seen != gaps() {
-                        sleep(begun.elapsed().min(AGAIN_MAX)).await;
+                        sleep(begun.elapsed().min(RETRY_MAX)).await;
                     }
                     break;
                 }
-                sleep(begun.elapsed().clamp(AGAIN_MIN, AGAIN_MAX)).await;
+                sleep(begun.elapsed().clamp(RETRY_MIN, RETRY_MAX)).await;
                 let _ = timeout(again, self.shared.gap_opened.notified()).await;
             }
         }
@@ -213,7 +213,7 @@ impl Archive {
     }
 
     /// Fetches from the members that are not in `answered`. Returns whether every member has now answered.
-    async fn ask_members(
+    async fn fetch_from_all(
         &self,
         databases: &dyn Databases,
         peers: Option<Vec<Peer>>,
@@ -236,7 +236,7 @@ impl Archive {
                 Err(error) => {
                     have_all = false;
                     let error = with_causes(&error);
-                    if again == AGAIN_MAX {
+                    if again == RETRY_MAX {
                         tracing::warn!(%node, error, "cannot fetch the history of a member");
                     } else {
                         tracing::debug!(%node, error, "cannot fetch the history of a member yet");
@@ -264,7 +264,7 @@ impl Archive {
             }
             match fetched {
                 Ok(()) => {}
-                Err(FetchError::Unsound(error)) => {
+                Err(FetchError::Corrupt(error)) => {
                     tracing::error!(%database, %error, "history that a member sent is not kept");
                 }
                 Err(error @ FetchError::Peer(_)) if peer.histories().await.is_err() => {
@@ -441,7 +441,7 @@ impl Archive {
         // Lock `reading` before `beginning`, because the state machine waits for `beginning`.
         let reading = Arc::clone(&self.reading).read_owned().await;
         let is_longer = end(merge.history()) != ended;
-        let _alone = match is_longer {
+        let _exclusive = match is_longer {
             true => Some(self.beginning.lock().await),
             false => None,
         };
@@ -459,8 +459,8 @@ impl Archive {
             let paths = merge.install()?;
             paths.iter().for_each(|path| shared.report_synced(path));
             if let Some(deleted_ms) = deleted_ms.filter(|_| !paths.is_empty()) {
-                let noted = noted_deleted(directory).and_then(|own| {
-                    note_deleted(directory, own.unwrap_or(u64::MAX).min(deleted_ms))
+                let noted = read_deleted_ms(directory).and_then(|own| {
+                    mark_deleted(directory, own.unwrap_or(u64::MAX).min(deleted_ms))
                 });
                 noted.map_err(|error| failed("write to", directory, error))?;
             }

@@ -23,7 +23,7 @@ use super::{Archive, HistoryError, PAGES, disk_space};
 /// histories may begin at once, and each would otherwise keep a file open.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 /// The longest wait for the database to apply what was committed before.
-const BEHIND_WAIT: Duration = Duration::from_millis(100);
+const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
 /// The extension of the marker file.
 const MARKER: &str = "imageless";
 
@@ -59,7 +59,7 @@ impl Archive {
         next: Position,
         newest_ms: u64,
     ) -> Result<(), HistoryError> {
-        let _alone = self.beginning.lock().await;
+        let _exclusive = self.beginning.lock().await;
         let database = open.database().id();
         if self.shared.recording.lock().contains(&database) {
             return Ok(());
@@ -92,7 +92,7 @@ impl Archive {
         };
         // Wait for the database to apply earlier commits; a busy one always lags a little. The timeout is short, because its writer
         // may be slow and this blocks the state machine.
-        let _ = timeout(BEHIND_WAIT, open.caught_up()).await;
+        let _ = timeout(CATCH_UP_WAIT, open.caught_up()).await;
         let source = Arc::clone(open.database());
         let (directory, root) = (self.directory(database), self.root.clone());
         let shared = Arc::clone(&self.shared);
@@ -136,11 +136,13 @@ impl Archive {
         database: LocalId,
         at: Position,
     ) -> Result<(), HistoryError> {
-        let _alone = self.beginning.lock().await;
+        let _exclusive = self.beginning.lock().await;
         let directory = self.directory(database);
         self.on_thread(move || mark(&directory, at)).await??;
         // Ignore the error: it means that the writer panicked, which is already logged.
-        let _ = self.ask(move |writer| writer.interrupt(database)).await;
+        let _ = self
+            .on_writer(move |writer| writer.interrupt(database))
+            .await;
         Ok(())
     }
 

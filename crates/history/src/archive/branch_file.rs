@@ -59,7 +59,9 @@ impl Archive {
         }
         let built = self.read(origin.database, move |history| {
             let state =
-                State::build_watched(history, origin.position, &path, PAGES, &|| drop(step()))?;
+                State::build_with_progress(history, origin.position, &path, PAGES, &|| {
+                    drop(step())
+                })?;
             let synced = path
                 .open()
                 .and_then(|file| write_back(&file).and_then(|()| file.sync_all()));

@@ -8,7 +8,7 @@
 use std::io;
 
 use bytes::{Buf, BufMut};
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 
 pub(super) const FILE: &str = "reach";
 const MAGIC: &[u8; 8] = b"TMRCH\0\0\x01";
@@ -27,14 +27,14 @@ pub(super) struct Coverage {
 /// Whether the archive in this folder covers every database, so that a database without a history is empty. Returns false if the file
 /// `reach` is missing or corrupt.
 pub fn history_is_whole(directory: &DiskPath) -> io::Result<bool> {
-    let found = if_there(directory.join(FILE).read())?.and_then(|bytes| Coverage::decode(&bytes));
+    let found = if_exists(directory.join(FILE).read())?.and_then(|bytes| Coverage::decode(&bytes));
     Ok(found.is_some_and(|coverage| coverage.is_whole))
 }
 
 impl Coverage {
     /// Loads the stored coverage if it reaches `index`, the entry after which the log begins. Otherwise starts a new coverage at `now_ms`.
     pub(super) fn open(directory: &DiskPath, index: Option<u64>, now_ms: u64) -> io::Result<Self> {
-        let found = if_there(directory.join(FILE).read())?.and_then(|bytes| Self::decode(&bytes));
+        let found = if_exists(directory.join(FILE).read())?.and_then(|bytes| Self::decode(&bytes));
         if let Some(found) = found.filter(|found| found.index >= index) {
             return Ok(found);
         }

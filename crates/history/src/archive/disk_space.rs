@@ -15,7 +15,7 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 const FREE_PART_MIN: u64 = 20;
 
 /// The space on a disk, in bytes.
-struct Room {
+struct FreeSpace {
     free: u64,
     /// The history leaves this much to the log and the databases.
     reserved: u64,
@@ -23,7 +23,7 @@ struct Room {
 
 /// Fails unless this folder has space for `bytes` more.
 pub(crate) fn check(folder: &DiskPath, bytes: u64) -> Result<(), ArchiveError> {
-    let Room { free, reserved } = look(folder)?;
+    let FreeSpace { free, reserved } = measure(folder)?;
     let wanted = bytes.saturating_add(reserved);
     if free >= wanted {
         return Ok(());
@@ -37,20 +37,20 @@ pub(crate) fn check(folder: &DiskPath, bytes: u64) -> Result<(), ArchiveError> {
 
 /// Like [`check`], but also fails if old history would have to be removed afterwards to make space.
 pub(super) fn check_spare(folder: &DiskPath, bytes: u64) -> Result<(), ArchiveError> {
-    check(folder, bytes.saturating_add(look(folder)?.reserved))
+    check(folder, bytes.saturating_add(measure(folder)?.reserved))
 }
 
 /// Whether so little is free that old history must be removed, so that recording can continue.
-pub(crate) fn is_scarce(folder: &DiskPath) -> Result<bool, ArchiveError> {
-    let Room { free, reserved } = look(folder)?;
+pub(crate) fn is_nearly_full(folder: &DiskPath) -> Result<bool, ArchiveError> {
+    let FreeSpace { free, reserved } = measure(folder)?;
     Ok(free < 2 * reserved)
 }
 
-fn look(folder: &DiskPath) -> Result<Room, ArchiveError> {
+fn measure(folder: &DiskPath) -> Result<FreeSpace, ArchiveError> {
     let Space { free, all, .. } = folder
         .space()
         .map_err(|error| failed(DOING, folder, error))?;
-    Ok(Room {
+    Ok(FreeSpace {
         free,
         reserved: FREE_BYTES_MIN.min(all / FREE_PART_MIN),
     })

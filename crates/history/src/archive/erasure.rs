@@ -18,7 +18,7 @@ const BACKUP_FILE: &str = "copy-erased";
 
 /// The erased databases whose local histories are gone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Erased {
+pub(crate) struct ErasedSet {
     /// The number of the newest erasure in `databases`.
     pub(crate) number: u64,
     pub(crate) databases: Arc<HashSet<LocalId>>,
@@ -36,10 +36,10 @@ impl Archive {
         erased: HashSet<LocalId>,
     ) -> BoxFuture<'a, Result<(), HistoryError>> {
         Box::pin(async move {
-            if !self.pins.are_known().await {
+            if !self.pins.wait_until_loaded().await {
                 return Err(HistoryError::Busy);
             }
-            let _alone = self.removing.lock().await;
+            let _exclusive = self.removing.lock().await;
             let mut found = self.histories().await?;
             found.retain(|database| erased.contains(database));
             if !found.is_empty() {
@@ -67,24 +67,24 @@ impl Archive {
     }
 
     async fn remove_history(&self, database: LocalId) -> Result<(), HistoryError> {
-        let closed = self.ask(move |writer| writer.close(database));
+        let closed = self.on_writer(move |writer| writer.close(database));
         closed.await.map_err(|_| HistoryError::Stopped)?;
         self.image_written(database).await;
         let (directory, scratch) = (self.directory(database), self.scratch(database));
-        let alone = Arc::clone(&self.reading).write_owned().await;
+        let exclusive = Arc::clone(&self.reading).write_owned().await;
         self.note_removal();
         let removed = self.on_thread(move || {
             // `scratch` is declared before the lock guard, so its folder is deleted after the unlock, or else at the next start.
             let scratch = TempDir::at(scratch);
-            let _alone = alone;
+            let _exclusive = exclusive;
             let renamed = directory.rename_durably(scratch.path());
             renamed.map_err(|error| failed("remove", &directory, error))
         });
         removed.await??;
-        let noted = self.ask(move |writer| writer.note_expired(database));
+        let noted = self.on_writer(move |writer| writer.note_expired(database));
         noted.await.map_err(|_| HistoryError::Stopped)?;
         tracing::info!(%database, "the history of an erased database was removed");
-        self.forget_past_states(database).await
+        self.drop_past_states(database).await
     }
 
     /// Whether the folder has a history or a temporary file of one of these databases.
@@ -102,7 +102,7 @@ impl Archive {
         found.await?
     }
 
-    pub(crate) fn erased(&self) -> Erased {
+    pub(crate) fn erased(&self) -> ErasedSet {
         self.erased.lock().clone()
     }
 

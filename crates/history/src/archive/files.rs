@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use tidemark_archive::{ArchiveError, Ends};
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::LocalId;
 
 use super::{Archive, HistoryError, SyncedFiles};
@@ -22,7 +22,9 @@ impl Archive {
         &self,
         database: LocalId,
     ) -> Result<Vec<(String, u64)>, HistoryError> {
-        let files = self.ask(move |writer| writer.files_of(database)).await;
+        let files = self
+            .on_writer(move |writer| writer.files_of(database))
+            .await;
         Ok(files.map_err(|_| HistoryError::Stopped)??)
     }
 
@@ -33,7 +35,7 @@ impl Archive {
         &self,
         all: bool,
     ) -> Result<(SyncedFiles, Ends), HistoryError> {
-        let taken = self.ask(move |writer| writer.take_synced(all)).await;
+        let taken = self.on_writer(move |writer| writer.take_synced(all)).await;
         taken.map_err(|_| HistoryError::Stopped)
     }
 
@@ -66,5 +68,5 @@ pub(super) fn failed(doing: &'static str, path: &DiskPath, source: io::Error) ->
 }
 
 pub(crate) fn remove_if_present(path: &DiskPath) -> io::Result<()> {
-    if_there(path.remove_file()).map(drop)
+    if_exists(path.remove_file()).map(drop)
 }

@@ -62,7 +62,7 @@ impl Archive {
 
     /// Makes the history of a database durable up to its `last` state. Call it before deleting the database's files, which aborts an
     /// unfinished image. Returns `false` if the history still lacks that state, as it may while recording is paused.
-    pub fn keep_last<'a>(
+    pub fn persist_last<'a>(
         &'a self,
         databases: &'a dyn Databases,
         database: LocalId,
@@ -93,7 +93,7 @@ impl Archive {
 
     /// Whether the history on disk leads to this state.
     async fn is_recorded(&self, database: LocalId, at: Position) -> Result<bool, HistoryError> {
-        let _alone = self.beginning.lock().await;
+        let _exclusive = self.beginning.lock().await;
         let directory = self.directory(database);
         let found = self
             .on_thread(move || continuity(&directory, at, at))

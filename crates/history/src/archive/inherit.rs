@@ -20,7 +20,7 @@ use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
 
 use super::coverage::{self, Coverage};
 use super::files::{failed, folders, remove_if_present};
-use super::retention::{note_deleted, noted_deleted};
+use super::retention::{mark_deleted, read_deleted_ms};
 use super::{EndsFile, FOLDER, HistoryError, OWNER, PAGES, SCRATCH};
 
 /// The data directory of a recovered cell, with its databases in place.
@@ -221,9 +221,9 @@ fn begin_epoch(
 /// Keeps the time at which a database was deleted, so that its history expires when it would have in the lost cell.
 fn copy_deletion_mark(from: &[DiskPath], directory: &DiskPath) -> io::Result<()> {
     // Ignore unreadable deletion marks: without one, the history is only kept longer.
-    let noted = from.iter().filter_map(|from| noted_deleted(from).ok()?);
+    let noted = from.iter().filter_map(|from| read_deleted_ms(from).ok()?);
     match noted.min() {
-        Some(deleted_ms) if directory.is_dir() => note_deleted(directory, deleted_ms),
+        Some(deleted_ms) if directory.is_dir() => mark_deleted(directory, deleted_ms),
         Some(_) | None => Ok(()),
     }
 }

@@ -11,7 +11,7 @@ use tidemark_archive::{Appender, ArchiveError, History, Link, Start};
 use tidemark_protocol::{LocalId, PAGE_SIZE};
 
 use super::files::failed;
-use super::retention::noted_deleted;
+use super::retention::read_deleted_ms;
 use super::writer::Writer;
 use super::{Archive, HistoryError, PAGES, disk_space};
 
@@ -29,7 +29,7 @@ impl Archive {
             if !is_kept.await? {
                 return Ok(());
             }
-            let alone = self.beginning.lock().await;
+            let exclusive = self.beginning.lock().await;
             let (directory, shared) = (self.directory(database), Arc::clone(&self.shared));
             let begun = self.on_thread(move || {
                 if directory.exists() {
@@ -54,9 +54,9 @@ impl Archive {
                     .insert((origin.database, database), link);
                 self.continue_at(database, end);
             }
-            drop(alone);
+            drop(exclusive);
             // Sync all histories, which includes the parent's files.
-            self.ask(Writer::write_and_sync)
+            self.on_writer(Writer::write_and_sync)
                 .await
                 .map_err(|_| HistoryError::Stopped)
         })
@@ -103,7 +103,7 @@ impl Archive {
         let is_expired = self.read(origin.database, move |parent| {
             let folder = parent.directory();
             let deleted_ms =
-                noted_deleted(folder).map_err(|error| failed("read", folder, error))?;
+                read_deleted_ms(folder).map_err(|error| failed("read", folder, error))?;
             Ok(deleted_ms.is_some_and(|ms| ms <= horizon_ms)
                 || parent.horizon_keeping(origin.position, horizon_ms) < horizon_ms)
         });
@@ -117,10 +117,10 @@ impl Archive {
     pub(super) async fn detach(&self, link: Link) -> Result<(), HistoryError> {
         let (database, origin) = (link.database, link.origin);
         let (directory, scratch) = (self.directory(database), self.scratch(database));
-        let alone = Arc::clone(&self.reading).write_owned().await;
+        let exclusive = Arc::clone(&self.reading).write_owned().await;
         let shared = Arc::clone(&self.shared);
         let detached = self.on_thread(move || {
-            let _alone = alone;
+            let _exclusive = exclusive;
             // The link is gone if retention has just pruned the branch's own history.
             if Link::read(&directory)?.is_none() {
                 return Ok(());

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tidemark_archive::{ArchiveError, Commit, Found, History};
+use tidemark_archive::{ArchiveError, Commit, History, TimeLookup};
 use tidemark_protocol::clock::ClockStep;
 use tidemark_protocol::node::HistoryQuery;
 use tidemark_protocol::{LocalId, Position, Seq, with_causes};
@@ -141,19 +141,19 @@ fn position_at(
         stretches.iter().find_map(|stretch| stretch.restorable)
     };
     Ok(match history.at_time(time_ms)? {
-        Found::At(position) => Ok(position),
-        Found::Last(position) if position.reached(&present) => Ok(position),
-        Found::Last(_) if time_ms >= since_ms => Ok(present),
-        Found::Last(position) => Err(Gap {
+        TimeLookup::At(position) => Ok(position),
+        TimeLookup::Last(position) if position.reached(&present) => Ok(position),
+        TimeLookup::Last(_) if time_ms >= since_ms => Ok(present),
+        TimeLookup::Last(position) => Err(Gap {
             before: Some(position),
             after: Some(present),
         }),
-        Found::Gap { before, after } => Err(Gap {
+        TimeLookup::Gap { before, after } => Err(Gap {
             before: Some(before),
             after: Some(after),
         }),
-        Found::Before if history.database().is_none() && time_ms >= since_ms => Ok(present),
-        Found::Before => match first().unwrap_or(present) {
+        TimeLookup::Before if history.database().is_none() && time_ms >= since_ms => Ok(present),
+        TimeLookup::Before => match first().unwrap_or(present) {
             // The history begins empty, so the database was empty since its creation, even if this voter saw it only later.
             first if first.seq == Seq::ZERO => Ok(first),
             first => Err(Gap {

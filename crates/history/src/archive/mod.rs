@@ -65,7 +65,7 @@ use self::backup_status::BackupStatus;
 use self::coverage::Coverage;
 pub use self::coverage::history_is_whole;
 use self::ends_file::EndsFile;
-pub(crate) use self::erasure::Erased;
+pub(crate) use self::erasure::ErasedSet;
 pub use self::error::HistoryError;
 pub(crate) use self::files::remove_if_present;
 pub use self::inherit::{RestoredCell, inherit_history};
@@ -97,7 +97,7 @@ const SCRATCH: &str = "scratch";
 /// A transaction waits in memory at most this long until it is written.
 const WRITE_EVERY: Duration = Duration::from_secs(10);
 /// How long applying the log may block on a full history queue.
-const ROOM_WAIT: Duration = Duration::from_secs(5);
+const DRAIN_WAIT: Duration = Duration::from_secs(5);
 
 /// Where a voter keeps its history, and for how long.
 #[derive(Clone, Debug)]
@@ -129,7 +129,7 @@ pub struct Archive {
     reading: Arc<RwLock<()>>,
     /// Serializes retention sweeps and erasures, because each reloads the branches' links.
     removing: tokio::sync::Mutex<()>,
-    erased: parking_lot::Mutex<Erased>,
+    erased: parking_lot::Mutex<ErasedSet>,
     past_states: PastStates,
     /// This lock is held while a past state is rebuilt.
     rebuilding: Arc<tokio::sync::Mutex<()>>,
@@ -267,7 +267,7 @@ impl Archive {
         let bytes = transaction.memory_bytes();
         let pool = &self.shared.queued;
         let is_full = pool.used() > 0 && pool.used() + bytes > pool.size();
-        let is_skipped = is_full && !Box::pin(self.make_room()).await;
+        let is_skipped = is_full && !Box::pin(self.drain_queue()).await;
         let memory = pool.reserve_anyway(Holder::of(transaction.header().database), bytes);
         let posted = self.writer.post(move |writer| match is_skipped {
             true => {
@@ -283,16 +283,16 @@ impl Archive {
     }
 
     /// Waits for the writer to drain its queue. Returns false on timeout, or at once if an earlier drain is still pending.
-    async fn make_room(&self) -> bool {
-        if self.shared.is_making_room.swap(true, Ordering::AcqRel) {
+    async fn drain_queue(&self) -> bool {
+        if self.shared.is_draining.swap(true, Ordering::AcqRel) {
             return false;
         }
         let shared = Arc::clone(&self.shared);
-        let written = self.ask(move |writer| {
+        let written = self.on_writer(move |writer| {
             writer.write_all();
-            shared.is_making_room.store(false, Ordering::Release);
+            shared.is_draining.store(false, Ordering::Release);
         });
-        let is_done = matches!(timeout(ROOM_WAIT, written).await, Ok(Ok(())));
+        let is_done = matches!(timeout(DRAIN_WAIT, written).await, Ok(Ok(())));
         if !is_done {
             tracing::warn!(
                 "the history's disk is too slow: transactions are not kept until it has caught up"
@@ -305,19 +305,21 @@ impl Archive {
     /// in the history.
     pub async fn sync(&self, index: Option<u64>) {
         // Ignore the error: it means that the writer panicked, which is already logged.
-        let _ = self.ask(move |writer| writer.sync(index)).await;
+        let _ = self.on_writer(move |writer| writer.sync(index)).await;
     }
 
     /// Makes the recorded transactions of one database durable. A write error leaves a gap in the history.
     pub async fn sync_database(&self, database: LocalId) {
         // Ignore the error: it means that the writer panicked, which is already logged.
-        let _ = self.ask(move |writer| writer.sync_database(database)).await;
+        let _ = self
+            .on_writer(move |writer| writer.sync_database(database))
+            .await;
     }
 
     /// Records a gap: the voter has installed the databases of a peer at `index`, without the transactions that led there.
     pub async fn skip_to(&self, index: Option<u64>) {
         let now_ms = self.now_ms();
-        let forgotten = self.ask(move |writer| {
+        let forgotten = self.on_writer(move |writer| {
             writer.interrupt_all(now_ms);
             writer.sync(index);
         });
@@ -332,7 +334,7 @@ impl Archive {
         read: impl FnOnce(&History) -> Result<T, ArchiveError> + Send + 'static,
     ) -> Result<T, HistoryError> {
         let reading = Arc::clone(&self.reading).read_owned().await;
-        let written = self.ask(move |writer| writer.write(database));
+        let written = self.on_writer(move |writer| writer.write(database));
         written.await.map_err(|_| HistoryError::Stopped)?;
         // Wait for an image that is being written, because every state may depend on it.
         self.image_written(database).await;
@@ -422,15 +424,15 @@ impl Archive {
         done.ok_or(HistoryError::Stopped)
     }
 
-    fn ask<A: Send + 'static>(
+    fn on_writer<A: Send + 'static>(
         &self,
-        question: impl FnOnce(&mut Writer) -> A + Send + 'static,
+        operation: impl FnOnce(&mut Writer) -> A + Send + 'static,
     ) -> oneshot::Receiver<A> {
         let (done, answer) = oneshot::channel();
         // If the writer has panicked, the job is dropped and the receiver fails.
         let _ = self.writer.post(move |writer| {
             // The caller may have dropped the receiver.
-            let _ = done.send(question(writer));
+            let _ = done.send(operation(writer));
         });
         answer
     }
@@ -466,7 +468,7 @@ impl Archive {
             }
             let has_grown = !self.shared.grown.lock().is_empty();
             if has_grown || self.shared.queued.used() > 0 {
-                let written = self.ask(|writer| {
+                let written = self.on_writer(|writer| {
                     writer.write_all();
                     writer.note_ends();
                 });
@@ -492,7 +494,7 @@ impl Archive {
             let now_ms = self.now_ms();
             // Record a gap in all histories, because no transaction was recorded during the pause.
             if self
-                .ask(move |writer| writer.interrupt_all(now_ms))
+                .on_writer(move |writer| writer.interrupt_all(now_ms))
                 .await
                 .is_ok()
             {

@@ -77,14 +77,14 @@ pub(super) struct PastStates {
 
 /// A request for a past state.
 #[derive(Clone)]
-struct Wanted {
+struct StateRequest {
     database: LocalId,
     position: Position,
     /// The live database. The reference is weak, so that a waiting request does not block deleting or replacing its files.
     present: Weak<Database>,
 }
 
-impl Wanted {
+impl StateRequest {
     fn new(database: LocalId, position: Position, present: Option<Arc<Database>>) -> Self {
         let present = present.filter(|present| present.id() == database);
         Self {
@@ -105,7 +105,7 @@ impl Archive {
         present: Option<Arc<Database>>,
     ) -> BoxFuture<'_, Result<PastPages, HistoryError>> {
         Box::pin(async move {
-            let wanted = Wanted::new(database, position, present);
+            let wanted = StateRequest::new(database, position, present);
             let permit = self.fetch_permit(database).await;
             match self.near_pages(wanted, permit).await {
                 Some(pages) => Ok(pages),
@@ -117,7 +117,7 @@ impl Archive {
     /// Makes released pages readable again, and fetches those that `present` has overwritten meanwhile. Returns false if
     /// they are too many, or not in the history.
     pub async fn resume_pages(&self, pages: &mut PastPages, present: &Arc<Database>) -> bool {
-        let wanted = Wanted::new(present.id(), pages.position(), Some(Arc::clone(present)));
+        let wanted = StateRequest::new(present.id(), pages.position(), Some(Arc::clone(present)));
         let resumed = self.attach(&pages.content, &wanted).await;
         resumed.map(|resumed| *pages = resumed).is_some()
     }
@@ -132,7 +132,7 @@ impl Archive {
         options: Options,
     ) -> BoxFuture<'_, Result<PastState, HistoryError>> {
         Box::pin(async move {
-            let wanted = Wanted::new(database, position, present);
+            let wanted = StateRequest::new(database, position, present);
             if let Some(state) = self.cached_state(&wanted).await {
                 return Ok(state);
             }
@@ -227,7 +227,8 @@ impl Archive {
         let built = self.fetch_pages(database, guard, move |from| {
             disk_space::check(&root, from.history.state_bytes_max())?;
             let count = || _ = from.progress.fetch_add(1, Ordering::Relaxed);
-            let state = State::build_watched(from.history, position, from.scratch, PAGES, &count)?;
+            let state =
+                State::build_with_progress(from.history, position, from.scratch, PAGES, &count)?;
             state.unlink()?;
             Ok(state)
         });
@@ -235,7 +236,7 @@ impl Archive {
     }
 
     /// Builds a state from the live database and old pages. `None` if too many differ or on an error, which a full rebuild reports.
-    async fn near_pages(&self, wanted: Wanted, permit: Permit) -> Option<PastPages> {
+    async fn near_pages(&self, wanted: StateRequest, permit: Permit) -> Option<PastPages> {
         let (position, present) = (wanted.position, wanted.present);
         let of = Weak::clone(&present);
         // Take the snapshot before opening the history, so that the history includes the snapshot's state.
@@ -312,13 +313,13 @@ impl Archive {
     }
 
     /// Returns a cached state, attached to a new snapshot of the live database. If that fails, the caller must build it again.
-    async fn cached_state(&self, wanted: &Wanted) -> Option<PastState> {
+    async fn cached_state(&self, wanted: &StateRequest) -> Option<PastState> {
         let CachedState { content, open, .. } = self.cached(wanted)?;
         let pages = self.attach(&content, wanted).await?;
         Some(PastState { pages, open })
     }
 
-    async fn attach(&self, content: &Arc<Content>, wanted: &Wanted) -> Option<PastPages> {
+    async fn attach(&self, content: &Arc<Content>, wanted: &StateRequest) -> Option<PastPages> {
         let (state, present) = (Arc::clone(content), wanted.present.clone());
         let attached = self.on_thread(move || state.attach(&present, None));
         let mut pages = attached.await.ok()?;
@@ -336,7 +337,7 @@ impl Archive {
         pages
     }
 
-    fn cached(&self, wanted: &Wanted) -> Option<CachedState> {
+    fn cached(&self, wanted: &StateRequest) -> Option<CachedState> {
         let mut cached = self.past_states.cached.lock();
         let mut sound = cached.iter_mut().filter(|it| !it.content.has_failed());
         let found = sound.find(|it| it.key == (wanted.database, wanted.position))?;
@@ -359,7 +360,7 @@ impl Archive {
     }
 
     /// Drops the cached states of a database.
-    pub(super) async fn forget_past_states(&self, database: LocalId) -> Result<(), HistoryError> {
+    pub(super) async fn drop_past_states(&self, database: LocalId) -> Result<(), HistoryError> {
         let dropped: Vec<_> = {
             let mut cached = self.past_states.cached.lock();
             cached.extract_if(.., |it| it.key.0 == database).collect()

@@ -12,7 +12,7 @@ use tidemark_protocol::{Failure, FailureKind, Incarnation, LocalId, NodeId};
 use super::routes::{HISTORY_PATH, HistoryList, Listing};
 
 /// The timeout for listing a member's histories. It is short, because the other members are tried afterwards.
-const FIRST_WAIT: Duration = Duration::from_secs(5);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for all other requests to a member.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 /// The size limit of a response. The largest one lists the UUIDs of all databases.
@@ -53,7 +53,7 @@ impl Peer {
     }
 
     pub(super) async fn histories(&self) -> Result<HistoryList, PeerError> {
-        match self.get("").call(FIRST_WAIT, ANSWER_BYTES_MAX).await {
+        match self.get("").call(LIST_TIMEOUT, ANSWER_BYTES_MAX).await {
             Err(PeerHttpError::Refused(answer)) if answer.status() == StatusCode::NOT_FOUND => Err(
                 PeerError("its version cannot give its history to others: upgrade it".to_owned()),
             ),

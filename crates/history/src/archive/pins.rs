@@ -47,7 +47,7 @@ impl RetentionPins {
     }
 
     /// Waits for the catalogue to be read, and returns false on timeout. No history may be removed before it is read.
-    pub(super) async fn are_known(&self) -> bool {
+    pub(super) async fn wait_until_loaded(&self) -> bool {
         let mut listed = self.listed.subscribe();
         let known = timeout(CATALOGUE_WAIT, listed.wait_for(Option::is_some));
         known.await.is_ok()
@@ -90,7 +90,7 @@ impl RetentionPins {
     }
 
     /// Drops all temporary pins. For tests.
-    pub fn forget_requests(&self) {
+    pub fn clear_requests(&self) {
         self.requested().clear();
     }
 

@@ -37,15 +37,15 @@ const FIRST_WAIT: Duration = Duration::from_secs(600);
 /// The time between two tests of a history, in milliseconds.
 const EVERY_MS: u64 = 6 * 3600 * 1000;
 /// The time until the next test after one that failed or was inconclusive, in milliseconds.
-const AGAIN_MS: u64 = 3600 * 1000;
+const RETRY_MS: u64 = 3600 * 1000;
 /// How often the task checks for tests that are due.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const CHECK_EVERY: Duration = Duration::from_secs(60);
 /// The shortest pause between two tests.
 const PAUSE: Duration = Duration::from_millis(20);
 /// One job on a thread reads this many frames or blocks.
-const SLICE: usize = 8;
+const STEPS_PER_JOB: usize = 8;
 /// To limit its load, a test sleeps this many times as long as it has just worked.
-const REST: u32 = 4;
+const SLEEP_FACTOR: u32 = 4;
 
 /// The results of the tests.
 #[derive(Debug, Default)]
@@ -170,7 +170,7 @@ impl Archive {
                             failed: false,
                         },
                         passed => Schedule {
-                            due_ms: now_ms + AGAIN_MS,
+                            due_ms: now_ms + RETRY_MS,
                             failed: passed.is_some() || schedule.failed,
                             ..*schedule
                         },
@@ -179,7 +179,7 @@ impl Archive {
                 self.update_metrics(&schedules);
                 sleep(PAUSE).await;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(CHECK_EVERY).await;
         }
     }
 
@@ -353,7 +353,7 @@ impl Archive {
         loop {
             let begun = Instant::now();
             let read = self.on_thread_reading(move || {
-                for _ in 0..SLICE {
+                for _ in 0..STEPS_PER_JOB {
                     if !test.advance()? {
                         return Ok(None);
                     }
@@ -365,7 +365,7 @@ impl Archive {
                 Ok(None) => return Ok(Ok(())),
                 Err(error) => return Ok(Err(error)),
             };
-            sleep(begun.elapsed() * REST).await;
+            sleep(begun.elapsed() * SLEEP_FACTOR).await;
         }
     }
 

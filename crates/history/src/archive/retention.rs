@@ -24,45 +24,48 @@ use crate::Databases;
 /// This file marks the history of a deleted database, and holds the time at which the voter noticed the deletion.
 const DELETED: &str = "deleted";
 /// How often the task checks whether the disk is filling up.
-const LOOK_EVERY: Duration = Duration::from_secs(600);
+const CHECK_EVERY: Duration = Duration::from_secs(600);
 /// Expired history is removed at least on every sixth disk check, so once an hour.
-const LOOKS_PER_SWEEP_MAX: u64 = 6;
+const CHECKS_PER_SWEEP_MAX: u64 = 6;
 /// A short retention period gets this many sweeps, at most one per disk check. Otherwise most of the history would be overdue.
 const SWEEPS_PER_PERIOD: u64 = 6;
 /// History is kept at least this long, however full the disk is.
-const KEPT_MIN: Duration = Duration::from_secs(3600);
+const RETENTION_MIN: Duration = Duration::from_secs(3600);
 
 impl Archive {
     /// Removes what is too old, and records idle databases, for ever.
     pub(super) async fn maintain(&self, databases: &dyn Databases) {
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(CHECK_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let looks_per_period = self.retention.as_secs() / LOOK_EVERY.as_secs();
-        let looks_per_sweep = (looks_per_period / SWEEPS_PER_PERIOD).clamp(1, LOOKS_PER_SWEEP_MAX);
-        for look in 0_u64.. {
+        let checks_per_period = self.retention.as_secs() / CHECK_EVERY.as_secs();
+        let checks_per_sweep =
+            (checks_per_period / SWEEPS_PER_PERIOD).clamp(1, CHECKS_PER_SWEEP_MAX);
+        for round in 0_u64.. {
             tick.tick().await;
             // Do not sweep on the first tick, to keep the load away from startup.
-            let is_due = look > 0 && (look - 1) % looks_per_sweep == 0;
-            if is_due || self.is_scarce().await {
+            let is_due = round > 0 && (round - 1) % checks_per_sweep == 0;
+            if is_due || self.is_nearly_full().await {
                 self.sweep(databases).await;
             }
-            if look > 0 {
+            if round > 0 {
                 self.record_idle_databases(databases).await;
             }
         }
     }
 
-    async fn is_scarce(&self) -> bool {
+    async fn is_nearly_full(&self) -> bool {
         let root = self.root.clone();
-        let scarce = self.on_thread(move || disk_space::is_scarce(&root)).await;
+        let scarce = self
+            .on_thread(move || disk_space::is_nearly_full(&root))
+            .await;
         matches!(scarce, Ok(Ok(true)))
     }
 
     async fn sweep(&self, databases: &dyn Databases) {
         let mut kept_for = self.retention;
         self.sweep_older(databases, kept_for).await;
-        while kept_for > KEPT_MIN && self.is_scarce().await {
-            kept_for = (kept_for / 2).max(KEPT_MIN);
+        while kept_for > RETENTION_MIN && self.is_nearly_full().await {
+            kept_for = (kept_for / 2).max(RETENTION_MIN);
             tracing::warn!(?kept_for, "the disk gets full: older history is removed");
             self.sweep_older(databases, kept_for).await;
         }
@@ -76,10 +79,10 @@ impl Archive {
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let kept_ms = u64::try_from(kept_for.as_millis()).unwrap_or(u64::MAX);
-            if !self.pins.are_known().await {
+            if !self.pins.wait_until_loaded().await {
                 return;
             }
-            let _alone = self.removing.lock().await;
+            let _exclusive = self.removing.lock().await;
             let folders = match self.pin_links().await {
                 Ok(folders) => folders,
                 Err(HistoryError::Stopped) => return,
@@ -89,7 +92,7 @@ impl Archive {
                 let is_listed = databases.has(database);
                 if !is_listed {
                     // Ignore the error: it means that the writer panicked, which is already logged.
-                    let _ = self.ask(move |writer| writer.close(database)).await;
+                    let _ = self.on_writer(move |writer| writer.close(database)).await;
                 }
                 let is_cancelled = !is_listed && databases.is_cancelled_copy(database).await;
                 let now_ms = self.now_ms();
@@ -102,7 +105,7 @@ impl Archive {
                         databases,
                         database,
                         is_listed,
-                        Moment { now_ms, horizon_ms },
+                        SweepTimes { now_ms, horizon_ms },
                     )
                     .await;
                 if let Err(error) = swept {
@@ -117,7 +120,7 @@ impl Archive {
         databases: &dyn Databases,
         database: LocalId,
         is_listed: bool,
-        moment: Moment,
+        moment: SweepTimes,
     ) -> Result<(), HistoryError> {
         let directory = self.directory(database);
         let scratch = self.scratch(database);
@@ -130,14 +133,14 @@ impl Archive {
             }
         }
         // Take the lock exclusively, so that no file is removed while it is read.
-        let alone = Arc::clone(&self.reading).write_owned().await;
+        let exclusive = Arc::clone(&self.reading).write_owned().await;
         // Read the pins under the lock: creating a branch pins its origin first, and reads the history afterwards.
         let pinned = self.pins.oldest(database, databases);
         let shared = Arc::clone(&self.shared);
         let swept = self.on_thread(move || {
             // `scratch` is declared before the lock guard, so its folder is deleted after the unlock, or else at the next start.
             let scratch = TempDir::at(scratch);
-            let _alone = alone;
+            let _exclusive = exclusive;
             let swept = sweep_folder(&directory, scratch.path(), is_listed, pinned, moment);
             if !matches!(swept, Ok(None)) || !directory.exists() {
                 shared.removals.fetch_add(1, Ordering::AcqRel);
@@ -147,7 +150,9 @@ impl Archive {
         let (begins, has_expired) = swept.await??;
         if has_expired {
             // Ignore the error: it means that the writer panicked, which is already logged.
-            let _ = self.ask(move |writer| writer.note_expired(database)).await;
+            let _ = self
+                .on_writer(move |writer| writer.note_expired(database))
+                .await;
         }
         if let Some(begins) = begins {
             tracing::info!(%database, %begins, "old history was removed");
@@ -157,7 +162,7 @@ impl Archive {
 }
 
 #[derive(Clone, Copy)]
-struct Moment {
+struct SweepTimes {
     now_ms: u64,
     /// States older than this may be removed.
     horizon_ms: u64,
@@ -170,7 +175,7 @@ fn sweep_folder(
     scratch: &DiskPath,
     is_listed: bool,
     pinned: Option<Position>,
-    Moment { now_ms, horizon_ms }: Moment,
+    SweepTimes { now_ms, horizon_ms }: SweepTimes,
 ) -> Result<Option<Position>, HistoryError> {
     let io = |source| failed("look after", directory, source);
     if is_listed {
@@ -192,15 +197,15 @@ fn sweep_folder(
 
 /// Returns when the voter first noticed the database's deletion. Records `now_ms` if no time is recorded yet.
 fn deleted_ms(directory: &DiskPath, now_ms: u64) -> io::Result<u64> {
-    let noted = noted_deleted(directory)?;
+    let noted = read_deleted_ms(directory)?;
     if noted.is_none() {
-        note_deleted(directory, now_ms)?;
+        mark_deleted(directory, now_ms)?;
     }
     Ok(noted.unwrap_or(now_ms))
 }
 
 /// When the database of this history was found to be deleted, if it was.
-pub(super) fn noted_deleted(directory: &DiskPath) -> io::Result<Option<u64>> {
+pub(super) fn read_deleted_ms(directory: &DiskPath) -> io::Result<Option<u64>> {
     match directory.join(DELETED).read_to_string() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         // A crash may have left the file empty. It is then written again, so the history stays longer, but not for ever.
@@ -213,7 +218,7 @@ pub fn history_is_of_deleted(directory: &DiskPath) -> bool {
     directory.join(DELETED).exists()
 }
 
-pub(super) fn note_deleted(directory: &DiskPath, deleted_ms: u64) -> io::Result<()> {
+pub(super) fn mark_deleted(directory: &DiskPath, deleted_ms: u64) -> io::Result<()> {
     directory
         .join(DELETED)
         .replace(deleted_ms.to_string().as_bytes())
@@ -236,7 +241,7 @@ mod tests {
         std::fs::create_dir(&directory).unwrap();
         let scratch = home.path().join("scratch");
         let sweep = |is_listed, now_ms| {
-            let moment = Moment {
+            let moment = SweepTimes {
                 now_ms,
                 horizon_ms: now_ms - 100,
             };
@@ -263,7 +268,7 @@ mod tests {
         }
         let scratch = home.path().join("scratch");
         for (now_ms, whole) in [(1000, &directory), (1099, &directory), (1100, &scratch)] {
-            let moment = Moment {
+            let moment = SweepTimes {
                 now_ms,
                 horizon_ms: now_ms - 100,
             };

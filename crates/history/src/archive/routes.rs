@@ -19,7 +19,7 @@ use tidemark_archive::{FileInfo, History, Link};
 use tidemark_protocol::{LocalId, Position, with_causes};
 
 use super::files::failed;
-use super::retention::noted_deleted;
+use super::retention::read_deleted_ms;
 use super::{Archive, HistoryError};
 
 pub(super) const HISTORY_PATH: &str = "/tidemark/v1/cell/history";
@@ -60,17 +60,17 @@ impl Listing {
     }
 }
 
-type Refuse = dyn Fn(&HeaderMap) -> Option<Response> + Send + Sync;
+type AuthCheck = dyn Fn(&HeaderMap) -> Option<Response> + Send + Sync;
 
 struct Server {
     archive: Option<Arc<Archive>>,
-    refuse: Box<Refuse>,
+    refuse: Box<AuthCheck>,
 }
 
 /// Returns the routes by which other members read this voter's history. `archive` is `None` if it keeps none.
 ///
 /// `refuse` returns the error response for a request that lacks the cluster secret or is meant for another voter.
-pub fn routes<S>(archive: Option<Arc<Archive>>, refuse: Box<Refuse>) -> Router<S> {
+pub fn routes<S>(archive: Option<Arc<Archive>>, refuse: Box<AuthCheck>) -> Router<S> {
     let of_database = format!("{HISTORY_PATH}/{{database}}");
     Router::new()
         .route(HISTORY_PATH, get(histories))
@@ -99,7 +99,7 @@ async fn listing(
 ) -> Response {
     let list = |history: &History| {
         let directory = history.directory();
-        let deleted = noted_deleted(directory).map_err(|error| failed("read", directory, error));
+        let deleted = read_deleted_ms(directory).map_err(|error| failed("read", directory, error));
         let files = history.file_infos()?.into_iter();
         let files = files.map(|FileInfo { first, last, bytes }| Listed { first, last, bytes });
         Ok(json(&Listing {

@@ -36,7 +36,7 @@ pub(super) struct Shared {
     /// Counts the bytes in the writer's queue and buffers.
     pub(super) queued: Pool,
     /// Set while a request to drain the writer's queue is pending.
-    pub(super) is_making_room: AtomicBool,
+    pub(super) is_draining: AtomicBool,
     /// No transaction is recorded while this is set.
     pub(super) paused: AtomicBool,
     pub(super) written: Counter,
@@ -59,7 +59,7 @@ impl Shared {
             gap_opened: Notify::new(),
             removals: AtomicUsize::new(0),
             queued,
-            is_making_room: AtomicBool::new(false),
+            is_draining: AtomicBool::new(false),
             paused: AtomicBool::new(false),
             written: Counter::default(),
             is_paused: Gauge::default(),

@@ -50,11 +50,11 @@ async fn transaction_waits_for_room_in_the_queue_unless_the_writer_hangs() {
     assert_eq!(last_kept().await, waited);
 
     let (hang, released) = std::sync::mpsc::channel::<()>();
-    drop(archive.ask(move |_| released.recv()));
+    drop(archive.on_writer(move |_| released.recv()));
     voter.write(&orders, INSERT).await;
     drop(hang);
     assert_eq!(last_kept().await, waited);
-    assert!(!archive.shared.is_making_room.load(Ordering::Acquire));
+    assert!(!archive.shared.is_draining.load(Ordering::Acquire));
 }
 
 /// The history must reach the last transaction, because an undelete restores the state at its end.

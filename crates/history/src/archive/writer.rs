@@ -28,7 +28,7 @@ const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 const SEGMENT_AGE_MIN: Duration = Duration::from_secs(300);
 const SEGMENT_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Up to this many files are synced one by one. For more, the writer syncs the whole file system, which stalls the Raft log.
-const SYNCED_ALONE_MAX: usize = 256;
+const FILE_SYNCS_MAX: usize = 256;
 
 /// The end of one history, and the transactions that wait to be written there.
 #[derive(Debug)]
@@ -297,7 +297,7 @@ impl Writer {
 
     fn sync_files(&self, unsynced: &HashSet<DiskPath>) -> Result<(), ArchiveError> {
         let failed = |path: &DiskPath, error| failed("sync", path, error);
-        if unsynced.len() > SYNCED_ALONE_MAX
+        if unsynced.len() > FILE_SYNCS_MAX
             && self
                 .root
                 .disk()

@@ -66,7 +66,7 @@ impl Bucket {
         }
         let endpoint = endpoint(&settings)?;
 
-        tidemark_net::choose_cryptography();
+        tidemark_net::install_crypto_provider();
         let mut authorities = Authorities::default();
         if let Some(path) = tls_ca {
             authorities.add("--tls-ca", path.to_owned())?;

@@ -7,7 +7,7 @@ use futures_util::{FutureExt, StreamExt};
 use object_store::ObjectStoreExt;
 use tidemark_protocol::placement::CellId;
 
-use super::object_names::{is_batch, is_ends, part_of, says_complete};
+use super::object_names::{is_batch, is_complete_marker, is_ends, part_of};
 use super::{BackupError, BackupStore};
 
 /// This object has the number of the cell, in decimal digits. It is never encrypted.
@@ -81,7 +81,10 @@ impl BackupStore {
                 .into_iter()
                 .flatten();
             let name = Vec::from_iter(parts.skip(1).map(|part| part.as_ref().to_owned())).join("/");
-            if part_of(&name).is_some() || is_batch(&name) || is_ends(&name) || says_complete(&name)
+            if part_of(&name).is_some()
+                || is_batch(&name)
+                || is_ends(&name)
+                || is_complete_marker(&name)
             {
                 return Ok(true);
             }

@@ -25,7 +25,7 @@ use super::{BackupError, BackupStore, batch, blocking, ends, io};
 use crate::archive::remove_if_present;
 
 /// This many objects are downloaded at a time.
-pub(super) const AT_ONCE: usize = 8;
+pub(super) const CONCURRENCY: usize = 8;
 /// The retry limit for an object; the first retry is immediate. A download that takes hours will hit transient errors.
 const RETRIES_MAX: usize = 6;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ pub struct FoundBackup {
 #[derive(Debug)]
 pub(super) struct ObjectReader {
     store: BackupStore,
-    /// First attempts share this lock. A retry takes it exclusively, because the network may be too slow for [`AT_ONCE`] objects. The
+    /// First attempts share this lock. A retry takes it exclusively, because the network may be too slow for [`CONCURRENCY`] objects. The
     /// flag is set when an object has used up its retries; no other object is retried after that.
     link: RwLock<bool>,
 }
@@ -107,7 +107,7 @@ struct Ranges {
 
 /// The objects of one backup, from the store's listing.
 #[derive(Debug, Default)]
-struct Listed {
+struct BackupObjects {
     /// The newest epoch of the catalogue. A recovered cluster has a later one than its predecessor.
     epoch: u32,
     files: BTreeMap<String, Ranges>,
@@ -119,8 +119,8 @@ struct Listed {
 }
 
 /// Lists the backups in a store that have any file, with their names.
-async fn list_backups(store: &BackupStore) -> Result<Vec<(String, Listed)>, BackupError> {
-    let mut backups: BTreeMap<String, Listed> = BTreeMap::new();
+async fn list_backups(store: &BackupStore) -> Result<Vec<(String, BackupObjects)>, BackupError> {
+    let mut backups: BTreeMap<String, BackupObjects> = BTreeMap::new();
     for (name, _) in store.list().await? {
         let (jurisdiction, name) = split_jurisdiction(&name);
         let is_inside = part_of(name).is_some()
@@ -204,7 +204,7 @@ impl Download {
     async fn open(
         store: &BackupStore,
         name: &str,
-        listed: Listed,
+        listed: BackupObjects,
         folder: &DiskPath,
         wanted: Option<&HashSet<String>>,
     ) -> Result<Self, BackupError> {
@@ -283,7 +283,7 @@ impl Download {
                 }
             }
         };
-        let mut read = stream::iter(names).map(read).buffered(AT_ONCE);
+        let mut read = stream::iter(names).map(read).buffered(CONCURRENCY);
         while let Some((name, content)) = read.try_next().await? {
             let mut pieces = self.batches.read(&name, content);
             pieces.retain(|piece| {
@@ -358,7 +358,7 @@ impl Download {
         };
         let mut read = stream::iter(ranges.remote.clone())
             .map(read)
-            .buffer_unordered(AT_ONCE);
+            .buffer_unordered(CONCURRENCY);
         let (mut have, mut lacking) = (ranges.local.clone(), Vec::new());
         while let Some(part) = read.try_next().await? {
             match part {

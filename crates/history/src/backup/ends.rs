@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_archive::Ends;
 
 use super::BackupError;
-use super::download::{AT_ONCE, ObjectReader};
+use super::download::{CONCURRENCY, ObjectReader};
 use super::object_names::{ENDS, split_jurisdiction};
 
 /// The name suffix of an `ends` object that lists all databases.
@@ -36,7 +36,7 @@ pub(super) async fn read(
         }
     };
     let needed = stream::iter(names.split_off(first.unwrap_or(0)));
-    let mut objects = needed.map(get).buffered(AT_ONCE);
+    let mut objects = needed.map(get).buffered(CONCURRENCY);
     let (mut ends, mut damage) = (Ends::default(), Vec::new());
     while let Some((name, content)) = objects.try_next().await? {
         if let Err(reason) = content.and_then(|bytes| Ok(ends.read(&bytes)?)) {

@@ -32,10 +32,10 @@ pub struct BatchGap {
 
 /// A summary of each batch of one backup, by uploader run and batch number.
 #[derive(Debug, Default)]
-pub(super) struct Batches(BTreeMap<(String, u64), Seen>);
+pub(super) struct Batches(BTreeMap<(String, u64), BatchSummary>);
 
 #[derive(Debug)]
-struct Seen {
+struct BatchSummary {
     damage: Option<String>,
     /// The commit time of the batch's newest transaction. Zero if it has none; `None` if unknown.
     newest_ms: Option<u64>,
@@ -62,7 +62,7 @@ impl Batches {
             }
         };
         let segments = pieces.iter().filter(|piece| !is_image(&piece.file));
-        let seen = Seen {
+        let seen = BatchSummary {
             damage,
             newest_ms,
             databases: segments.filter_map(|it| database_of(&it.file)).collect(),

@@ -50,7 +50,7 @@ pub(super) fn is_ends(name: &str) -> bool {
 }
 
 /// Whether this is [`COMPLETE`], with or without the name of a key.
-pub(super) fn says_complete(name: &str) -> bool {
+pub(super) fn is_complete_marker(name: &str) -> bool {
     name.split('.').next() == Some(COMPLETE)
 }
 
@@ -86,7 +86,7 @@ pub(super) fn is_image(file: &str) -> bool {
 
 /// Cuts ranges of a file into objects, in the order of their upload. An image is uploaded backwards, so one that has its
 /// first bytes is whole. A segment is uploaded forwards, because any prefix of it is a valid segment.
-pub(super) fn in_order(
+pub(super) fn upload_order(
     file: &str,
     ranges: impl IntoIterator<Item = Range<u64>>,
 ) -> Vec<Range<u64>> {

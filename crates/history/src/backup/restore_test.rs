@@ -33,7 +33,7 @@ const FIRST_WAIT: Duration = Duration::from_secs(3600);
 /// The time between two rounds.
 const ROUND_EVERY: Duration = Duration::from_secs(6 * 3600);
 /// The time until the next round after one that was aborted or postponed.
-const AGAIN: Duration = Duration::from_secs(3600);
+const RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// A round is aborted after this time.
 const ROUND_MAX: Duration = Duration::from_secs(2 * 3600);
 /// A round tests at most this many databases.
@@ -116,7 +116,7 @@ impl From<HistoryError> for TestError {
 /// The name and the valid length of each local file of a history.
 type Files = Vec<(String, u64)>;
 /// The files needed to restore a database: those of its ancestors' histories first, and its own last.
-type Needed = Vec<(LocalId, Files)>;
+type NeededFiles = Vec<(LocalId, Files)>;
 
 /// Tests the backup until `stop`, and downloads about `daily_bytes` a day for that. With zero it tests nothing.
 pub(super) async fn run(
@@ -143,7 +143,7 @@ pub(super) async fn run(
                     tracing::info!(
                         "the test of the backup is put off: it would download more than --backup-test-size allows so far"
                     );
-                    sleep(AGAIN).await;
+                    sleep(RETRY_AFTER).await;
                     continue;
                 }
                 Ok(Err(TaskError::History(HistoryError::Stopped))) => return,
@@ -151,7 +151,7 @@ pub(super) async fn run(
                 Err(_) => format!("it took longer than {ROUND_MAX:?}"),
             };
             tracing::warn!(error = why, "the backup cannot be proved now");
-            sleep(AGAIN).await;
+            sleep(RETRY_AFTER).await;
         }
     };
     stop.run_until_cancelled(work).await;
@@ -225,7 +225,7 @@ impl RestoreTester {
     }
 
     /// Returns the databases of this round with their files, and the bytes that the round downloads.
-    async fn choose(&mut self) -> Result<(Vec<(LocalId, Needed)>, u64), TaskError> {
+    async fn choose(&mut self) -> Result<(Vec<(LocalId, NeededFiles)>, u64), TaskError> {
         let available = self.allowance.available();
         let batch_bytes = self.archive.upload_status().batches.borrow().bytes;
         if batch_bytes > available / 2 {
@@ -280,12 +280,12 @@ impl RestoreTester {
         Ok((chosen, cost))
     }
 
-    async fn needed(&self, database: LocalId) -> Result<Needed, HistoryError> {
+    async fn needed(&self, database: LocalId) -> Result<NeededFiles, HistoryError> {
         let origins = self
             .archive
             .read(database, |own| Link::origins(own.directory()))
             .await?;
-        let mut needed = Needed::new();
+        let mut needed = NeededFiles::new();
         for origin in origins {
             needed.push((
                 origin.database,
@@ -299,7 +299,7 @@ impl RestoreTester {
     async fn check(
         &self,
         download: &Download,
-        mut needed: Needed,
+        mut needed: NeededFiles,
         directory: DiskPath,
     ) -> Result<(), TestError> {
         for (database, _) in &needed {

@@ -65,7 +65,7 @@ pub(super) struct Uploads {
 
 /// The objects that a removal left in the store.
 #[derive(Debug, Default)]
-pub(super) struct Remaining {
+pub(super) struct RemovalResult {
     pub(super) count: usize,
     /// The first error of the removal.
     pub(super) error: Option<BackupError>,
@@ -458,8 +458,8 @@ impl BackupStore {
     }
 
     /// Removes objects that are all in one store, with a timeout of [`OBJECT_WAIT`]. A missing object counts as removed.
-    pub(super) async fn remove(&self, names: &[String]) -> Remaining {
-        let mut left = Remaining {
+    pub(super) async fn remove(&self, names: &[String]) -> RemovalResult {
+        let mut left = RemovalResult {
             count: names.len(),
             error: None,
         };
@@ -484,7 +484,7 @@ impl BackupStore {
             first_error
         };
         let error = store.with_timeout("remove", "old objects", all).await.err();
-        Remaining { error, ..left }
+        RemovalResult { error, ..left }
     }
 
     pub(super) async fn with_timeout<T>(

@@ -27,21 +27,21 @@ use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batch, Piece};
 use super::object_names::{
-    BATCHES, COMPLETE, COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, in_order, is_batch,
-    is_ends, is_image, missing, name_prefix, part_name, part_of, run_after, says_complete,
-    split_jurisdiction,
+    BATCHES, COMPLETE, COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, is_batch,
+    is_complete_marker, is_ends, is_image, missing, name_prefix, part_name, part_of, run_after,
+    split_jurisdiction, upload_order,
 };
-use super::store::Remaining;
+use super::store::RemovalResult;
 use super::{BackupError, BackupStore, ends, io};
 use crate::Databases;
-use crate::archive::{Archive, Erased, HistoryError, SyncedFiles};
+use crate::archive::{Archive, ErasedSet, HistoryError, SyncedFiles};
 
 /// The time between two uploads of new bytes.
 const UPLOAD_EVERY: Duration = Duration::from_secs(10);
 /// The time between two passes, which compare all local files with the store.
 const PASS_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// The time between two passes while a database is not uploaded because its jurisdiction is unknown.
-const AGAIN_EVERY: Duration = Duration::from_secs(3600);
+const RETRY_EVERY: Duration = Duration::from_secs(3600);
 /// After an erasure, the next pass waits this many times the last pass's duration, so that one pass handles several erasures.
 const ERASURE_WAIT_FACTOR: u32 = 20;
 /// The longest range of a file that goes into a batch. A longer range becomes an object of its own.
@@ -104,7 +104,7 @@ pub(super) struct Uploader {
     /// The uploaded lengths of the files that are new or may still grow.
     uploaded: HashMap<LocalId, HashMap<String, u64>>,
     /// The databases that the first full upload pass has not reached yet. `None` before that pass begins.
-    ahead: Option<HashSet<LocalId>>,
+    unvisited: Option<HashSet<LocalId>>,
     /// The synced files that wait until the first pass reaches their database.
     waiting: SyncedFiles,
     /// The objects whose local file was already gone at the last pass.
@@ -125,14 +125,14 @@ pub(super) struct Uploader {
     rounds: u64,
     /// Counts the bytes of all batches so far.
     batch_bytes: u64,
-    looked: Instant,
+    last_round: Instant,
     /// The erased databases as of the start of the last pass.
-    erased: Erased,
+    erased: ErasedSet,
 }
 
 /// The objects in the store.
 #[derive(Debug, Default)]
-struct Stored {
+struct StoredObjects {
     files: BTreeMap<String, Vec<Part>>,
     /// The names of the batches and `ends` objects, each with the time at which it was written.
     batches: Vec<(String, u64)>,
@@ -164,7 +164,7 @@ impl Uploader {
             databases,
             store: store.within(&name),
             uploaded: HashMap::new(),
-            ahead: None,
+            unvisited: None,
             waiting: SyncedFiles::new(),
             gone: HashSet::new(),
             name_prefixes: HashMap::new(),
@@ -175,8 +175,8 @@ impl Uploader {
             batches: 0,
             rounds: 0,
             batch_bytes: 0,
-            looked: Instant::now(),
-            erased: Erased::default(),
+            last_round: Instant::now(),
+            erased: ErasedSet::default(),
             archive,
         })
     }
@@ -208,11 +208,11 @@ impl Uploader {
     /// Returns the time between the last pass and the next. `is_erased` means that the backup has no erasure pending.
     fn pass_after(&self, took: Duration, is_erased: bool) -> Duration {
         if self.archive.erased().version > self.erased.version {
-            return AGAIN_EVERY.min(took * ERASURE_WAIT_FACTOR);
+            return RETRY_EVERY.min(took * ERASURE_WAIT_FACTOR);
         }
         let is_lacking = self.name_prefixes.values().any(Option::is_none);
         if is_lacking || !is_erased {
-            AGAIN_EVERY
+            RETRY_EVERY
         } else {
             PASS_EVERY
         }
@@ -229,8 +229,8 @@ impl Uploader {
         }
         let (first_batch, bytes_before) = (self.next_batch(), self.batch_bytes);
         let databases = self.archive.histories().await?;
-        if self.ahead.is_none() {
-            self.ahead = Some(databases.iter().copied().collect());
+        if self.unvisited.is_none() {
+            self.unvisited = Some(databases.iter().copied().collect());
         }
         if !stored.is_complete {
             // Send the last positions first: the first upload may take hours, and a restore must be able to detect missing data.
@@ -242,12 +242,12 @@ impl Uploader {
         self.name_prefixes
             .retain(|_, name_prefix| name_prefix.is_some());
         self.left_out.retain(|it| databases.contains(it));
-        let mut here = HashSet::new();
+        let mut local_files = HashSet::new();
         for database in databases {
             let Some(name_prefix) = self.name_prefix(database).await? else {
                 // The jurisdiction is unknown. Skip the upload, but keep the database's existing objects in the backup.
                 let stored = stored.files.keys();
-                here.extend(
+                local_files.extend(
                     stored
                         .filter(|file| database_of(file) == Some(database))
                         .cloned(),
@@ -264,24 +264,24 @@ impl Uploader {
                 let file = format!("{database}/{name}");
                 let have = stored.files.get(&file).into_iter().flatten();
                 let lacking = missing(have.map(|part| &part.range), length);
-                for range in in_order(&file, lacking) {
+                for range in upload_order(&file, lacking) {
                     self.upload_part(&name_prefix, &file, range).await?;
-                    if self.looked.elapsed() >= UPLOAD_EVERY {
+                    if self.last_round.elapsed() >= UPLOAD_EVERY {
                         self.upload_changes().await?;
                     }
                 }
                 if is_image(&name) || newest.as_ref() == Some(&name) {
                     uploaded.insert(name, length);
                 }
-                here.insert(file);
+                local_files.insert(file);
             }
             self.uploaded.insert(database, uploaded);
             self.left_out.remove(&database);
-            if let Some(ahead) = &mut self.ahead {
-                ahead.remove(&database);
+            if let Some(unvisited) = &mut self.unvisited {
+                unvisited.remove(&database);
             }
         }
-        self.ahead = Some(HashSet::new());
+        self.unvisited = Some(HashSet::new());
         self.archive.upload_status().batches.send_modify(|needed| {
             needed.first = first_batch;
             needed.bytes = self.batch_bytes - bytes_before;
@@ -292,19 +292,23 @@ impl Uploader {
         if !stored.is_complete {
             self.create(COMPLETE, Bytes::new()).await?;
         }
-        self.remove_erased(&mut stored, &here, &erased).await?;
-        self.remove_obsolete(stored, &here).await
+        self.remove_erased(&mut stored, &local_files, &erased)
+            .await?;
+        self.remove_obsolete(stored, &local_files).await
     }
 
     /// Removes the objects of erased databases and of cancelled moves. After a new erasure it removes the batches from before this
     /// pass too, unless a restore test fails: then one of them may be needed to recover another database.
     async fn remove_erased(
         &mut self,
-        stored: &mut Stored,
-        here: &HashSet<String>,
-        erased: &Erased,
+        stored: &mut StoredObjects,
+        local_files: &HashSet<String>,
+        erased: &ErasedSet,
     ) -> Result<(), TaskError> {
-        let gone = stored.files.keys().filter(|file| !here.contains(*file));
+        let gone = stored
+            .files
+            .keys()
+            .filter(|file| !local_files.contains(*file));
         let mut unwanted = HashSet::new();
         for database in HashSet::<_>::from_iter(gone.filter_map(|file| database_of(file))) {
             if erased.databases.contains(&database)
@@ -324,7 +328,7 @@ impl Uploader {
             names.extend(batches.map(|(name, _)| name));
             self.archive.note_removal();
         }
-        let Remaining { count, error } = self.remove_while_uploading(names).await?;
+        let RemovalResult { count, error } = self.remove_while_uploading(names).await?;
         self.archive
             .upload_status()
             .keeps_erased
@@ -341,7 +345,10 @@ impl Uploader {
         Ok(())
     }
 
-    async fn remove_while_uploading(&mut self, names: Vec<String>) -> Result<Remaining, TaskError> {
+    async fn remove_while_uploading(
+        &mut self,
+        names: Vec<String>,
+    ) -> Result<RemovalResult, TaskError> {
         let store = self.store.clone();
         let mut removal = pin!(remove(&store, names));
         loop {
@@ -356,16 +363,16 @@ impl Uploader {
     /// may be needed to recover it.
     async fn remove_obsolete(
         &mut self,
-        stored: Stored,
-        here: &HashSet<String>,
+        stored: StoredObjects,
+        local_files: &HashSet<String>,
     ) -> Result<(), TaskError> {
         if !self.archive.failed_backups().await?.is_empty() {
             tracing::warn!("nothing is removed from the backup: its last proof failed");
             return Ok(());
         }
         let moment = (self.archive.expiry_ms(), self.archive.retention_ms());
-        let old = obsolete_objects(stored, here, &mut self.gone, moment);
-        let Remaining { count, error } = self.remove_while_uploading(old).await?;
+        let old = obsolete_objects(stored, local_files, &mut self.gone, moment);
+        let RemovalResult { count, error } = self.remove_while_uploading(old).await?;
         let unremoved = &self.archive.upload_status().unremoved;
         unremoved.set(i64::try_from(count).unwrap_or(i64::MAX));
         if let Some(error) = error {
@@ -378,7 +385,7 @@ impl Uploader {
         Ok(())
     }
 
-    async fn stored(&self) -> Result<Stored, BackupError> {
+    async fn stored(&self) -> Result<StoredObjects, BackupError> {
         let mut retry = Retry::new(&self.archive);
         let listed = loop {
             match self.store.list().await {
@@ -387,7 +394,7 @@ impl Uploader {
             }
         };
         retry.end();
-        let mut stored = Stored::default();
+        let mut stored = StoredObjects::default();
         for (name, object) in listed {
             let written_ms = object.last_modified.timestamp_millis();
             let written_ms = u64::try_from(written_ms).unwrap_or(0);
@@ -400,7 +407,7 @@ impl Uploader {
                 });
             } else if is_batch(&name) || is_ends(&name) {
                 stored.batches.push((name, written_ms));
-            } else if says_complete(&name) {
+            } else if is_complete_marker(&name) {
                 stored.is_complete = true;
             }
         }
@@ -414,15 +421,15 @@ impl Uploader {
 
     /// Uploads the new bytes, and then the last positions of their histories, or of every history if `all` is set.
     async fn upload_round(&mut self, all: bool) -> Result<(), TaskError> {
-        self.looked = Instant::now();
+        self.last_round = Instant::now();
         let now_ms = self.archive.now_ms();
         let mut batches: BTreeMap<String, Batch> = BTreeMap::new();
         let (written, mut ends) = self.archive.take_synced_files(all).await?;
         self.waiting.extend(written);
         for ((database, name), length) in std::mem::take(&mut self.waiting) {
             let known = self.uploaded.get(&database);
-            let is_ahead = |ahead: &HashSet<_>| ahead.contains(&database);
-            if known.is_none() && self.ahead.as_ref().is_none_or(is_ahead) {
+            let is_unvisited = |unvisited: &HashSet<_>| unvisited.contains(&database);
+            if known.is_none() && self.unvisited.as_ref().is_none_or(is_unvisited) {
                 self.waiting.insert((database, name), length);
                 ends.positions.remove(&database);
                 continue;
@@ -436,7 +443,7 @@ impl Uploader {
             // A new catalogue file gets its own object: a restore finds the newest cluster by the epoch in these objects' names.
             let goes_alone = database == LocalId::CATALOGUE && from == 0;
             if goes_alone || length.saturating_sub(from) > PIECE_BYTES_MAX {
-                for range in in_order(&file, std::iter::once(from..length)) {
+                for range in upload_order(&file, std::iter::once(from..length)) {
                     self.upload_part(&name_prefix, &file, range).await?;
                 }
             } else if from < length
@@ -454,7 +461,7 @@ impl Uploader {
             let files = self.uploaded.entry(database).or_default();
             files.insert(name, length.max(from));
         }
-        let is_complete = self.ahead.as_ref().is_some_and(HashSet::is_empty);
+        let is_complete = self.unvisited.as_ref().is_some_and(HashSet::is_empty);
         let mut own = batches.remove("").unwrap_or_else(Batch::new);
         for (name_prefix, batch) in batches {
             self.send(&name_prefix, batch).await?;
@@ -621,10 +628,10 @@ impl Uploader {
 /// Returns the objects that may be removed at `now_ms`:
 ///
 /// - batches and `ends` objects from before this pass, which has uploaded all their content again;
-/// - objects that are older than the retention period, if their file is not `here` and was `gone` at the last pass too.
+/// - objects that are older than the retention period, if their file is not `local_files` and was `gone` at the last pass too.
 fn obsolete_objects(
-    stored: Stored,
-    here: &HashSet<String>,
+    stored: StoredObjects,
+    local_files: &HashSet<String>,
     gone: &mut HashSet<String>,
     (now_ms, retention_ms): (u64, u64),
 ) -> Vec<String> {
@@ -637,7 +644,7 @@ fn obsolete_objects(
         .collect();
     let before = std::mem::take(gone);
     let files = stored.files.into_iter();
-    for (_, parts) in files.filter(|(file, _)| !here.contains(file)) {
+    for (_, parts) in files.filter(|(file, _)| !local_files.contains(file)) {
         for Part {
             name, written_ms, ..
         } in parts
@@ -656,18 +663,18 @@ fn obsolete_objects(
 ///
 /// An object lock may protect recent batches but no older object, and each store has its own rules. So each store's batches, `ends`
 /// objects and other objects are tried separately, each kind until a request removes nothing.
-async fn remove(store: &BackupStore, names: Vec<String>) -> Remaining {
+async fn remove(store: &BackupStore, names: Vec<String>) -> RemovalResult {
     let mut kinds: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for name in names {
         let jurisdiction = split_jurisdiction(&name).0.map(str::to_owned);
         let kind = kinds.entry((!is_batch(&name), is_ends(&name), jurisdiction));
         kind.or_default().push(name);
     }
-    let mut left = Remaining::default();
+    let mut left = RemovalResult::default();
     for names in kinds.into_values() {
         left.count += names.len();
         for some in names.chunks(REMOVED_AT_ONCE) {
-            let Remaining { count, error } = store.remove(some).await;
+            let RemovalResult { count, error } = store.remove(some).await;
             left.count -= some.len() - count;
             left.error = left.error.or(error);
             if count == some.len() {
@@ -748,7 +755,7 @@ mod tests {
             };
             let files = [("here", 0), ("old", 0), ("new", 8 * day)];
             let files = files.map(|(file, written)| (file.to_owned(), vec![part(file, written)]));
-            Stored {
+            StoredObjects {
                 files: files.into(),
                 is_complete: true,
                 batches: [("first", 0), ("late", 10 * day)]
@@ -756,9 +763,9 @@ mod tests {
                     .into(),
             }
         };
-        let here = HashSet::from(["here".to_owned()]);
+        let local_files = HashSet::from(["here".to_owned()]);
         let mut gone = HashSet::new();
-        let mut look = || obsolete_objects(stored(), &here, &mut gone, (10 * day, 3 * day));
+        let mut look = || obsolete_objects(stored(), &local_files, &mut gone, (10 * day, 3 * day));
         assert_eq!(look(), ["first"]);
         assert_eq!(look(), ["first".to_owned(), part_name("old", &(0..5))]);
     }

@@ -98,14 +98,14 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Measures the file system that `path` is on.
     fn space(&self, path: &Path) -> io::Result<Space> {
-        let seen = rustix::fs::statvfs(path)?;
-        if seen.f_blocks == 0 {
+        let stat = rustix::fs::statvfs(path)?;
+        if stat.f_blocks == 0 {
             return Ok(Space::UNKNOWN);
         }
-        let [free, all] = [seen.f_bavail, seen.f_blocks].map(|it| it.saturating_mul(seen.f_frsize));
+        let [free, all] = [stat.f_bavail, stat.f_blocks].map(|it| it.saturating_mul(stat.f_frsize));
         // Some file systems allocate inodes on demand, and report a total of zero.
         let by_inodes =
-            (seen.f_files > 0 && seen.f_favail < INODES_FEW).then(|| seen.f_favail * INODE_BYTES);
+            (stat.f_files > 0 && stat.f_favail < INODES_FEW).then(|| stat.f_favail * INODE_BYTES);
         Ok(Space {
             free: free.min(by_inodes.unwrap_or(free)),
             reserved: 0,
@@ -279,14 +279,14 @@ pub struct Metadata {
 }
 
 impl From<fs::Metadata> for Metadata {
-    fn from(seen: fs::Metadata) -> Self {
+    fn from(stat: fs::Metadata) -> Self {
         Self {
-            size: seen.len(),
-            allocated: seen.blocks() * 512,
-            links: seen.nlink(),
-            modified: (seen.mtime(), u32::try_from(seen.mtime_nsec()).unwrap_or(0)),
-            is_file: seen.is_file(),
-            is_dir: seen.is_dir(),
+            size: stat.len(),
+            allocated: stat.blocks() * 512,
+            links: stat.nlink(),
+            modified: (stat.mtime(), u32::try_from(stat.mtime_nsec()).unwrap_or(0)),
+            is_file: stat.is_file(),
+            is_dir: stat.is_dir(),
         }
     }
 }

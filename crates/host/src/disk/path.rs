@@ -14,7 +14,7 @@ use super::{Disk, DiskFile, Metadata, Mode, Space, SystemDisk};
 use crate::block_until;
 
 /// A large file is synced each time this much was written. A single large sync would stall the Raft log's writes.
-const STEP_BYTES: usize = 1 << 20;
+const SYNC_EVERY_BYTES: usize = 1 << 20;
 /// The maximum number of attempts, and their interval, to open a file while the process is out of file handles.
 const TRIES_MAX: u32 = 2500;
 const TRY_EVERY: Duration = Duration::from_millis(2);
@@ -169,7 +169,10 @@ impl DiskPath {
     pub fn copy(&self, to: &Self) -> io::Result<DiskFile> {
         let (from, mut to) = (self.open()?, to.create()?);
         if !to.try_share_blocks(&*from) {
-            io::copy(&mut BufReader::with_capacity(STEP_BYTES, from), &mut to)?;
+            io::copy(
+                &mut BufReader::with_capacity(SYNC_EVERY_BYTES, from),
+                &mut to,
+            )?;
         }
         Ok(to)
     }
@@ -253,7 +256,7 @@ impl DiskPath {
         let mut name = name.to_owned();
         name.push(".new");
         let temporary = self.with_file_name(name);
-        let mut steps = Steps {
+        let mut steps = SyncingWriter {
             file: temporary.open_with(mode)?,
             unsynced: 0,
         };
@@ -292,21 +295,21 @@ fn when_a_handle_is_free<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// Syncs a file after each [`STEP_BYTES`].
-struct Steps {
+/// Syncs a file after each [`SYNC_EVERY_BYTES`].
+struct SyncingWriter {
     file: DiskFile,
     unsynced: usize,
 }
 
-impl Write for Steps {
+impl Write for SyncingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.unsynced == STEP_BYTES {
+        if self.unsynced == SYNC_EVERY_BYTES {
             self.file.sync_data()?;
             self.unsynced = 0;
         }
         let written = self
             .file
-            .write(&bytes[..bytes.len().min(STEP_BYTES - self.unsynced)])?;
+            .write(&bytes[..bytes.len().min(SYNC_EVERY_BYTES - self.unsynced)])?;
         self.unsynced += written;
         Ok(written)
     }
@@ -365,7 +368,7 @@ mod tests {
     fn replaced_file_has_the_new_content_and_nothing_is_left_beside_it() {
         let home = TempDir::new().expect("a directory");
         let path = home.path().join("state");
-        for content in ["old".repeat(STEP_BYTES), "new".to_owned()] {
+        for content in ["old".repeat(SYNC_EVERY_BYTES), "new".to_owned()] {
             path.replace(content.as_bytes()).expect("replaced");
             assert_eq!(path.read_to_string().expect("read"), content);
         }

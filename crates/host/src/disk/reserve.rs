@@ -25,7 +25,7 @@ const SPARE_BYTES: u64 = 8 << 10;
 /// The smallest amount by which the reserve is refilled.
 const FILL_BYTES_MIN: u64 = 256 << 10;
 /// A non-essential file checks the free space each time this many bytes were written.
-const LOOK_EVERY_BYTES: u64 = 256 << 10;
+const CHECK_EVERY_BYTES: u64 = 256 << 10;
 /// The retry interval of a write that waits for free space.
 const TRY_EVERY: Duration = Duration::from_millis(200);
 /// A disk counts as broken if it has this much spare space, yet reports being full `REFUSALS_MAX` times in a row.
@@ -41,7 +41,7 @@ pub struct ReserveDisk(Arc<Reserve>);
 struct Reserve {
     /// The underlying disk, which reads and writes file content.
     #[debug(skip)]
-    below: Arc<dyn Disk>,
+    inner: Arc<dyn Disk>,
     /// The data directory's path, as given and canonicalized.
     roots: [PathBuf; 2],
     /// The bytes allocated to the reserve file. The file changes only under this lock.
@@ -51,7 +51,7 @@ struct Reserve {
 }
 
 /// A file in the data directory, whose writes handle a full disk according to `kind`.
-struct Guarded {
+struct GuardedFile {
     file: Arc<dyn OpenFile>,
     reserve: Arc<Reserve>,
     kind: Kind,
@@ -80,7 +80,7 @@ impl ReserveDisk {
     ) -> io::Result<Self> {
         let held = SystemDisk.metadata(&directory.join(RESERVE));
         let disk = Self(Arc::new(Reserve {
-            below: Arc::clone(directory.disk()),
+            inner: Arc::clone(directory.disk()),
             roots: [directory.to_path_buf(), SystemDisk.canonicalize(directory)?],
             held: Mutex::new(held.map_or(0, |it| it.allocated)),
             may_wait: Box::new(may_wait),
@@ -90,7 +90,7 @@ impl ReserveDisk {
     }
 
     fn guard(&self, file: Arc<dyn OpenFile>, kind: Kind) -> Arc<dyn OpenFile> {
-        Arc::new(Guarded {
+        Arc::new(GuardedFile {
             file,
             reserve: Arc::clone(&self.0),
             kind,
@@ -101,7 +101,7 @@ impl ReserveDisk {
     /// Runs a directory operation. On a full disk it uses the reserve, if the reserve covers `path`.
     fn change<T>(&self, path: &Path, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match self.0.covers(path) {
-            true => self.0.repeat(0, change),
+            true => self.0.retry(0, change),
             false => change(),
         }
     }
@@ -147,7 +147,7 @@ impl Reserve {
     }
 
     /// Runs `write` again while the disk is full, until it succeeds or the node stops.
-    fn repeat<T>(&self, bytes: usize, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    fn retry<T>(&self, bytes: usize, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let (mut refusals, mut has_waited) = (0, false);
         loop {
             let error = match self.with_reserve(bytes, &mut write) {
@@ -212,9 +212,9 @@ fn is_full(error: &io::Error) -> bool {
 impl Disk for ReserveDisk {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
         if !mode.writes || !self.0.covers(path) {
-            return self.0.below.open(path, mode);
+            return self.0.inner.open(path, mode);
         }
-        let file = self.0.repeat(0, || self.0.below.open(path, mode))?;
+        let file = self.0.retry(0, || self.0.inner.open(path, mode))?;
         let is_image = path.ends_with(IMAGE_PART) || path.ends_with(IMAGE_NEW);
         let kind = match (is_image, mode.may_fail) {
             (true, _) => Kind::Image,
@@ -226,10 +226,10 @@ impl Disk for ReserveDisk {
 
     /// A file in the log's directory holds a transaction that the log has accepted, and must not fail.
     fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        let make = || self.0.below.temporary_file(directory);
+        let make = || self.0.inner.temporary_file(directory);
         Ok(match self.0.inside(directory) {
             Some(inside) if inside == Path::new(LOG) => {
-                self.guard(self.0.repeat(0, make)?, Kind::Essential)
+                self.guard(self.0.retry(0, make)?, Kind::Essential)
             }
             Some(_) => self.guard(make()?, Kind::Temporary),
             None => make()?,
@@ -237,7 +237,7 @@ impl Disk for ReserveDisk {
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        self.0.below.metadata(path)
+        self.0.inner.metadata(path)
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
@@ -270,12 +270,12 @@ impl Disk for ReserveDisk {
     }
 }
 
-impl Guarded {
+impl GuardedFile {
     fn write<T>(&self, bytes: usize, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         match self.kind {
-            Kind::Essential => self.reserve.repeat(bytes, write),
-            Kind::Image if self.written.load(Relaxed) < LOOK_EVERY_BYTES => {
-                self.reserve.repeat(bytes, write)
+            Kind::Essential => self.reserve.retry(bytes, write),
+            Kind::Image if self.written.load(Relaxed) < CHECK_EVERY_BYTES => {
+                self.reserve.retry(bytes, write)
             }
             Kind::Image | Kind::Replacement => self.reserve.with_reserve(bytes, write),
             Kind::Temporary => write(),
@@ -289,9 +289,9 @@ impl Guarded {
         }
         let (written, bytes) = (&self.written, bytes as u64);
         let before = written.load(Relaxed);
-        if before / LOOK_EVERY_BYTES != (before + bytes) / LOOK_EVERY_BYTES {
+        if before / CHECK_EVERY_BYTES != (before + bytes) / CHECK_EVERY_BYTES {
             let space = SystemDisk.space(&self.reserve.roots[0])?;
-            if space.for_temporary_files() < bytes + LOOK_EVERY_BYTES {
+            if space.for_temporary_files() < bytes + CHECK_EVERY_BYTES {
                 let free = space.free;
                 let text = format!("the disk is full: its last {free} bytes are kept for the log");
                 return Err(io::Error::new(ErrorKind::StorageFull, text));
@@ -302,7 +302,7 @@ impl Guarded {
     }
 }
 
-impl OpenFile for Guarded {
+impl OpenFile for GuardedFile {
     fn system_file(&self) -> &File {
         self.file.system_file()
     }

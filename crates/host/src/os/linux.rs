@@ -43,7 +43,7 @@ pub fn running_program() -> Option<PathBuf> {
 }
 
 /// Makes this process the OOM killer's first choice.
-pub fn end_first_when_out_of_memory() {
+pub fn raise_oom_score() {
     // A sandbox may forbid this write. The OOM killer then chooses by size.
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
 }
@@ -66,7 +66,7 @@ pub fn memory_bytes() -> u64 {
     #[allow(clippy::useless_conversion)]
     let all = u64::from(machine.totalram).saturating_mul(u64::from(machine.mem_unit));
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    bound(&own, Path::new(CGROUP_ROOT)).map_or(all, |bound| bound.min(all))
+    cgroup_limit(&own, Path::new(CGROUP_ROOT)).map_or(all, |bound| bound.min(all))
 }
 
 /// Returns this process's anonymous resident memory, which excludes file-backed pages.
@@ -78,7 +78,7 @@ pub fn resident_bytes() -> Option<u64> {
 }
 
 /// Returns how long the calling thread has been ready to run, and has waited for a core.
-pub fn time_without_core() -> Option<Duration> {
+pub fn run_queue_time() -> Option<Duration> {
     let figures = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     let nanoseconds = figures.split(' ').nth(1)?.parse().ok()?;
     Some(Duration::from_nanos(nanoseconds))
@@ -96,7 +96,7 @@ pub fn open_files() -> Option<u64> {
 /// Returns the lowest memory limit of a process's cgroups. `own` has a line for each hierarchy: `4:memory:/a/b`, or `0::/a/b` in
 /// version 2. A container may see the outside names of its groups while its own group is mounted as the root, so every ancestor
 /// that exists counts.
-fn bound(own: &str, root: &Path) -> Option<u64> {
+fn cgroup_limit(own: &str, root: &Path) -> Option<u64> {
     let bounds = own.lines().flat_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (top, file) = match parts.next() {
@@ -138,14 +138,14 @@ mod tests {
             ("a/b/memory.max", "max\n"),
             ("other/memory.max", "7\n"),
         ]);
-        assert_eq!(bound("0::/a/b\n", second.path()), Some(1000));
-        assert_eq!(bound("0::/\n", second.path()), None);
+        assert_eq!(cgroup_limit("0::/a/b\n", second.path()), Some(1000));
+        assert_eq!(cgroup_limit("0::/\n", second.path()), None);
         let first = groups(&[
             ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
             ("memory/a/memory.limit_in_bytes", "2000\n"),
         ]);
         let own = "5:cpu,cpuacct:/a\n4:memory:/a\n0::/a\n";
-        assert_eq!(bound(own, first.path()), Some(2000));
+        assert_eq!(cgroup_limit(own, first.path()), Some(2000));
     }
 
     /// A container sees the host's names of its cgroups, but its own cgroup is mounted as the root.
@@ -153,6 +153,6 @@ mod tests {
     fn a_container_finds_its_bound_whatever_it_is_called_outside() {
         let seen = groups(&[("memory/memory.limit_in_bytes", "3000\n")]);
         let own = "4:memory:/docker/0123\n";
-        assert_eq!(bound(own, seen.path()), Some(3000));
+        assert_eq!(cgroup_limit(own, seen.path()), Some(3000));
     }
 }

@@ -20,9 +20,9 @@ use linux as this;
 #[cfg(not(target_os = "linux"))]
 use portable as this;
 pub use this::{
-    FILE_HANDLES_MAX, end_first_when_out_of_memory, memory_bytes, open_files, resident_bytes,
-    running_program, set_thread_niceness, thread_niceness, time_without_core, try_allocate,
-    try_share_blocks, try_sync_file_system,
+    FILE_HANDLES_MAX, memory_bytes, open_files, raise_oom_score, resident_bytes, run_queue_time,
+    running_program, set_thread_niceness, thread_niceness, try_allocate, try_share_blocks,
+    try_sync_file_system,
 };
 
 /// Returns the CPU time of this process.

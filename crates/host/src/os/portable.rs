@@ -31,7 +31,7 @@ pub fn running_program() -> Option<PathBuf> {
 }
 
 /// Does nothing: only Linux lets a process adjust its OOM score.
-pub fn end_first_when_out_of_memory() {}
+pub fn raise_oom_score() {}
 
 /// Returns `None`, because only on Linux each thread has its own nice value.
 pub fn thread_niceness() -> Option<i32> {
@@ -60,6 +60,6 @@ pub fn open_files() -> Option<u64> {
     Some(fs::read_dir("/dev/fd").ok()?.count() as u64)
 }
 
-pub fn time_without_core() -> Option<std::time::Duration> {
+pub fn run_queue_time() -> Option<std::time::Duration> {
     None
 }

@@ -19,9 +19,9 @@ impl Threads for Spawn {
 
 /// Keeps jobs until the test runs them.
 #[derive(Default)]
-struct ByHand(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
+struct ManualThreads(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
 
-impl ByHand {
+impl ManualThreads {
     fn run_one(&self) -> bool {
         let mut jobs = self.0.lock();
         if jobs.is_empty() {
@@ -34,7 +34,7 @@ impl ByHand {
     }
 }
 
-impl Threads for ByHand {
+impl Threads for ManualThreads {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         self.0.lock().push(job);
     }
@@ -58,7 +58,7 @@ fn jobs_run_one_after_the_other_in_order() {
 
 #[test]
 fn a_full_queue_refuses_but_takes_what_must_not_be_refused() {
-    let threads = Arc::new(ByHand::default());
+    let threads = Arc::new(ManualThreads::default());
     let strand = Strand::new(0, threads.clone(), 2);
     for _ in 0..2 {
         strand.try_post(|n| *n += 1).unwrap();
@@ -73,7 +73,7 @@ fn a_full_queue_refuses_but_takes_what_must_not_be_refused() {
 
 #[test]
 fn an_idle_strand_asks_for_no_thread_and_a_busy_one_lets_others_in() {
-    let threads = Arc::new(ByHand::default());
+    let threads = Arc::new(ManualThreads::default());
     let busy = Strand::new(0, threads.clone(), 1000);
     let other = Strand::new(0, threads.clone(), 1000);
     assert!(!threads.run_one());
@@ -92,7 +92,7 @@ fn an_idle_strand_asks_for_no_thread_and_a_busy_one_lets_others_in() {
 /// The idle callback runs whenever the thread leaves a strand, so deferred work does not wait behind other strands.
 #[test]
 fn a_value_is_told_when_its_thread_leaves_it() {
-    let threads = Arc::new(ByHand::default());
+    let threads = Arc::new(ManualThreads::default());
     // The state is the number of jobs since the last idle callback, and that number at each callback.
     let strand = Strand::with_on_idle((0, Vec::new()), threads.clone(), 1000, |(jobs, rests)| {
         rests.push(std::mem::take(jobs));
@@ -113,7 +113,7 @@ fn a_value_is_told_when_its_thread_leaves_it() {
 
 #[test]
 fn a_panic_poisons_and_drops_what_waits() {
-    let threads = Arc::new(ByHand::default());
+    let threads = Arc::new(ManualThreads::default());
     let strand = Strand::new(0, threads.clone(), 10);
     let (send, receive) = mpsc::channel::<()>();
     strand.post(|_| panic!("on purpose")).unwrap();
@@ -129,7 +129,7 @@ fn a_panic_poisons_and_drops_what_waits() {
 
 #[test]
 fn a_job_that_another_job_posts_runs_after_it_and_then_the_strand_rests() {
-    let threads = Arc::new(ByHand::default());
+    let threads = Arc::new(ManualThreads::default());
     let strand = Strand::new(Vec::new(), threads.clone(), 10);
     let again = strand.clone();
     let both = move |list: &mut Vec<i32>| {

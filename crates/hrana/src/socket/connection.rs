@@ -18,7 +18,7 @@ use serde_json::json;
 use tidemark_gateway::http::admission::BodyPermit;
 use tidemark_host::budget::{Holder, Pool, Reservation};
 
-use super::exchange::{AROUND_BYTES, Client};
+use super::exchange::{Client, ENVELOPE_BYTES};
 use crate::baton::{self, Baton};
 use crate::job::Work;
 use crate::refusal::{of_statement, refusal};
@@ -62,7 +62,7 @@ fn unreadable(error: &serde_json::Error) -> Violation {
 pub(super) struct Connection {
     client: Arc<Client>,
     /// How the last `hello` was answered.
-    greeted: Option<Result<(), Refusal>>,
+    hello_result: Option<Result<(), Refusal>>,
     /// Whether any `hello` was accepted.
     pub(super) was_admitted: bool,
     /// The open streams, by the client's stream id. `None` marks one that failed to open.
@@ -77,7 +77,7 @@ pub(super) struct Connection {
     own_memory: Pool,
     /// A request was queued while the node is short of memory. Reading pauses until a request completes.
     lacks_memory: bool,
-    working: FuturesUnordered<BoxFuture<'static, Done>>,
+    working: FuturesUnordered<BoxFuture<'static, FinishedJob>>,
     /// The number of requests in flight.
     waiting: usize,
     answers: VecDeque<Outgoing>,
@@ -100,24 +100,24 @@ struct Stream {
 }
 
 enum Operation {
-    Run(Result<(Work, BodyPermit), Refusal>, Then),
+    Run(Result<(Work, BodyPermit), Refusal>, OnDone),
     Fetch(i32, usize),
     CloseCursor(i32),
 }
 
 /// What to do when a job completes.
 #[derive(Clone, Copy)]
-enum Then {
+enum OnDone {
     Answer,
     OpenCursor(i32),
     CloseStream,
 }
 
 /// A job that has ended.
-struct Done {
+struct FinishedJob {
     key: Key,
     id: i32,
-    then: Then,
+    then: OnDone,
     baton: Baton,
     result: Result<Bytes, Refusal>,
 }
@@ -126,7 +126,7 @@ impl Connection {
     pub(super) fn new(client: Client) -> Self {
         Self {
             client: Arc::new(client),
-            greeted: None,
+            hello_result: None,
             was_admitted: false,
             numbers: BTreeMap::new(),
             streams: BTreeMap::new(),
@@ -154,7 +154,7 @@ impl Connection {
             Message::Hello(token) => Box::pin(self.hello(token)).await,
             Message::Request(id, request) => {
                 self.waiting += 1;
-                let result = match self.greeted.clone() {
+                let result = match self.hello_result.clone() {
                     None => return Err(violation("a request came before hello")),
                     Some(Err(refused)) => Some(Err(refused)),
                     Some(Ok(())) => self.request(id, request, text.len())?,
@@ -204,8 +204,8 @@ impl Connection {
         };
         // An empty pipeline checks the token and runs nothing.
         let nothing = Work::Requests(Vec::new());
-        let greeted = client.exchange(&mut Baton::default(), &nothing).await;
-        let answer = match &greeted {
+        let hello_result = client.exchange(&mut Baton::default(), &nothing).await;
+        let answer = match &hello_result {
             Ok(_) => {
                 self.client = Arc::new(client);
                 self.was_admitted = true;
@@ -213,7 +213,7 @@ impl Connection {
             }
             Err(error) => json!({ "type": "hello_error", "error": error }),
         };
-        self.greeted = Some(greeted.map(drop));
+        self.hello_result = Some(hello_result.map(drop));
         self.answers.push_back((answer.to_string().into(), None));
         Ok(())
     }
@@ -240,9 +240,9 @@ impl Connection {
                 let key = key_of(&self.numbers, "stream", number)?;
                 let then = if request == Request::Close {
                     self.numbers.remove(&number);
-                    Then::CloseStream
+                    OnDone::CloseStream
                 } else {
-                    Then::Answer
+                    OnDone::Answer
                 };
                 let work = self.prepare(Work::Message(request), &mut bytes);
                 (key, Operation::Run(work, then))
@@ -259,7 +259,7 @@ impl Connection {
                     )));
                 }
                 let work = self.prepare(Work::Cursor(batch), &mut bytes);
-                (key, Operation::Run(work, Then::OpenCursor(cursor)))
+                (key, Operation::Run(work, OnDone::OpenCursor(cursor)))
             }
             SocketRequest::FetchCursor(cursor, count) => {
                 let key = key_of(&self.cursors, "cursor", cursor)?;
@@ -407,7 +407,7 @@ impl Connection {
                             Ok((work, _held)) => client.exchange(&mut baton, &work).await,
                             Err(refused) => Err(refused),
                         };
-                        Done {
+                        FinishedJob {
                             key,
                             id,
                             then,
@@ -421,12 +421,12 @@ impl Connection {
         }
     }
 
-    fn finish(&mut self, done: Done) {
+    fn finish(&mut self, done: FinishedJob) {
         let mut stream = self.streams.remove(&done.key).expect("it is busy");
         (stream.baton, stream.is_busy) = (done.baton, false);
         match done.then {
-            Then::Answer => self.answer(done.id, done.result),
-            Then::OpenCursor(cursor) => {
+            OnDone::Answer => self.answer(done.id, done.result),
+            OnDone::OpenCursor(cursor) => {
                 let entries = done.result.and_then(|lines| {
                     // The batch has run, so the error must not look retryable.
                     let text = "the batch ran, but this node has no room to keep its results";
@@ -439,7 +439,7 @@ impl Connection {
                 stream.cursors.insert(cursor, entries);
             }
             // Closing always succeeds for the client, whatever the node returned.
-            Then::CloseStream => {
+            OnDone::CloseStream => {
                 self.answer(done.id, Ok(plain("close_stream")));
                 for (id, operation, _) in stream.queue {
                     self.answer(id, operation.without_stream());
@@ -457,7 +457,7 @@ impl Connection {
     fn answer(&mut self, id: i32, result: Result<Bytes, Refusal>) {
         self.waiting -= 1;
         self.lacks_memory = false;
-        let mut out = Vec::with_capacity(result.as_ref().map_or(0, Bytes::len) + AROUND_BYTES);
+        let mut out = Vec::with_capacity(result.as_ref().map_or(0, Bytes::len) + ENVELOPE_BYTES);
         out.extend_from_slice(br#"{"request_id":"#);
         write(&mut out, &id);
         match result {
@@ -505,7 +505,7 @@ impl Operation {
     /// Returns the operation's result for a stream that is closed or failed to open.
     fn without_stream(self) -> Result<Bytes, Refusal> {
         match self {
-            Self::Run(_, Then::CloseStream) => Ok(plain("close_stream")),
+            Self::Run(_, OnDone::CloseStream) => Ok(plain("close_stream")),
             Self::CloseCursor(_) => Ok(plain("close_cursor")),
             Self::Run(..) | Self::Fetch(..) => {
                 Err(refusal("STREAM_CLOSED", "the stream is not open"))

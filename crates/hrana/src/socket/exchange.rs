@@ -17,7 +17,7 @@ use crate::run_requests::write_response;
 use crate::wire::Refusal;
 
 /// Extra buffer capacity for the JSON envelope around a response's value.
-pub(super) const AROUND_BYTES: usize = 64;
+pub(super) const ENVELOPE_BYTES: usize = 64;
 
 /// What the requests of a connection have in common, from one `hello` to the next.
 pub(super) struct Client {
@@ -51,7 +51,7 @@ impl Client {
                 *baton = next;
                 let value = result?;
                 let mut out =
-                    Vec::with_capacity(value.as_ref().map_or(0, Bytes::len) + AROUND_BYTES);
+                    Vec::with_capacity(value.as_ref().map_or(0, Bytes::len) + ENVELOPE_BYTES);
                 write_response(&mut out, request, value);
                 Ok(out.into())
             }

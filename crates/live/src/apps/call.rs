@@ -35,8 +35,8 @@ use tidemark_router::outcome::await_outcome;
 use tidemark_router::{Attempt, Routable, trace};
 use tokio::time::Instant;
 
-use super::definitions::{self, Known, LookedUp, TRIES_MAX};
-use super::{Visit, failure, read_body};
+use super::definitions::{self, Lookup, Prepared, TRIES_MAX};
+use super::{UserRequest, failure, read_body};
 use crate::api::{LiveGateway, Shared};
 use crate::watch::get::{self, CacheControl};
 
@@ -69,7 +69,7 @@ pub(crate) async fn run(
         Ok(found) => found,
         Err(failure) => return refuse(failure),
     };
-    let visit = match Visit::begin(gateway, &app.name, &head).await {
+    let visit = match UserRequest::begin(gateway, &app.name, &head).await {
         Ok(visit) => visit,
         Err(failure) => return with_claims(&app, refuse(failure)),
     };
@@ -141,13 +141,13 @@ struct Call<'r> {
 }
 
 /// A statement definition with its arguments bound.
-enum Bound<'d> {
+enum BoundCall<'d> {
     Read(Statement),
     Write(Transaction<'d>),
 }
 
 /// A guard that charges elapsed time to the user if an attempt fails or is cancelled, as its SQL time is then unknown.
-struct Unfinished<'u> {
+struct ChargeGuard<'u> {
     account: Option<&'u Account>,
     begun: Instant,
     sql_time: Duration,
@@ -155,7 +155,7 @@ struct Unfinished<'u> {
     may_run_on: bool,
 }
 
-impl Drop for Unfinished<'_> {
+impl Drop for ChargeGuard<'_> {
     fn drop(&mut self) {
         if let Some(account) = self.account {
             let at_least = if self.may_run_on {
@@ -189,44 +189,44 @@ impl Routable for Call<'_> {
                 ))
                 .await?
                 {
-                    LookedUp::Found(known, _) => known,
-                    LookedUp::Missing(refusal) => {
+                    Lookup::Found(known, _) => known,
+                    Lookup::Missing(refusal) => {
                         return Box::pin(self.refuse(database, refusal, options)).await;
                     }
-                    LookedUp::Forward(why) => return Ok(Attempt::Forward(why)),
+                    Lookup::Forward(why) => return Ok(Attempt::Forward(why)),
                 },
             };
             let bound = match self.is_post {
                 true => known
                     .definition
                     .bind(&self.arguments, &user.claims)
-                    .map(Bound::Write),
+                    .map(BoundCall::Write),
                 false => known
                     .definition
                     .bind_read(&self.arguments, &user.claims)
-                    .map(Bound::Read),
+                    .map(BoundCall::Read),
             };
             let bound = match bound {
                 Ok(bound) => bound,
                 Err(_) if is_guess => continue,
                 Err(refusal) => return Box::pin(self.refuse(database, refusal, options)).await,
             };
-            let mut unfinished = Unfinished {
+            let mut unfinished = ChargeGuard {
                 account: Some(&user.account),
                 begun: Instant::now(),
                 sql_time: definitions::sql_time(gateway, user),
                 may_run_on: self.is_post,
             };
             let tried = match bound {
-                Bound::Read(statement) => self.read(database, &known, statement, options).await,
-                Bound::Write(transaction) => {
+                BoundCall::Read(statement) => self.read(database, &known, statement, options).await,
+                BoundCall::Write(transaction) => {
                     Box::pin(self.write(database, transaction, options)).await
                 }
             };
             unfinished.may_run_on = false;
             unfinished
                 .account
-                .take_if(|_| !tried.as_ref().is_err_and(is_of_statement));
+                .take_if(|_| !tried.as_ref().is_err_and(is_statement_error));
             if !tried.as_ref().is_err_and(Precondition::is_unmet) {
                 return tried;
             }
@@ -254,8 +254,8 @@ impl Routable for Call<'_> {
         self.is_post
     }
 
-    fn suits_a_copy(&self, options: &RequestOptions) -> bool {
-        !self.is_post && get::suits_a_copy(options)
+    fn replica_can_answer(&self, options: &RequestOptions) -> bool {
+        !self.is_post && get::replica_can_answer(options)
     }
 }
 
@@ -263,7 +263,7 @@ impl Call<'_> {
     async fn read(
         &self,
         database: DatabaseId,
-        known: &Known,
+        known: &Prepared,
         statement: Statement,
         options: &RequestOptions,
     ) -> Result<Attempt<Response>, Failure> {
@@ -374,7 +374,7 @@ impl Call<'_> {
     }
 }
 
-fn is_of_statement(failure: &Failure) -> bool {
+fn is_statement_error(failure: &Failure) -> bool {
     matches!(
         failure.kind,
         FailureKind::Sql

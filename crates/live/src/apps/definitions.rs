@@ -25,14 +25,14 @@ const SOURCE_BYTES_MAX: usize = 1 << 20;
 pub(super) const TRIES_MAX: usize = 4;
 
 /// A definition, ready to run.
-pub(super) struct Known {
+pub(super) struct Prepared {
     pub(super) definition: Definition,
     pub(super) precondition: Arc<Precondition>,
 }
 
-pub(super) enum LookedUp {
+pub(super) enum Lookup {
     /// The bookmark names a state that has this definition.
-    Found(Arc<Known>, Bookmark),
+    Found(Arc<Prepared>, Bookmark),
     /// No usable definition exists. Holds the error for the client.
     Missing(Failure),
     Forward(Why),
@@ -44,7 +44,7 @@ pub(super) struct Definitions(RwLock<Guesses>);
 #[derive(Default)]
 struct Guesses {
     /// The keys are the app, and then the name.
-    all: HashMap<String, HashMap<String, Arc<Known>, RandomState>, RandomState>,
+    all: HashMap<String, HashMap<String, Arc<Prepared>, RandomState>, RandomState>,
     /// The total size of the source text added since the cache was last cleared.
     bytes: usize,
     /// Sources already warned about. Databases with different definitions keep replacing each other's cache entry, which would repeat
@@ -53,7 +53,7 @@ struct Guesses {
 }
 
 impl Definitions {
-    pub(super) fn guess(&self, user: &User, name: &str) -> Option<Arc<Known>> {
+    pub(super) fn guess(&self, user: &User, name: &str) -> Option<Arc<Prepared>> {
         self.0.read().all.get(&user.app.name)?.get(name).cloned()
     }
 
@@ -72,7 +72,7 @@ impl Definitions {
         }
     }
 
-    fn keep(&self, user: &User, known: &Arc<Known>) {
+    fn keep(&self, user: &User, known: &Arc<Prepared>) {
         let mut guesses = self.0.write();
         if guesses.bytes >= SOURCE_BYTES_MAX {
             *guesses = Guesses::default();
@@ -90,7 +90,7 @@ pub(super) async fn look_up(
     database: DatabaseId,
     name: &str,
     options: &RequestOptions,
-) -> Result<LookedUp, Failure> {
+) -> Result<Lookup, Failure> {
     #[derive(Deserialize)]
     struct Sources {
         rows: Vec<(String,)>,
@@ -98,7 +98,7 @@ pub(super) async fn look_up(
 
     let missing = || {
         let shown = if is_name(name) { name } else { "of that name" };
-        LookedUp::Missing(Failure::bad_request(format!(
+        Lookup::Missing(Failure::bad_request(format!(
             "The app has no statement {shown}"
         )))
     };
@@ -115,7 +115,7 @@ pub(super) async fn look_up(
     .await
     {
         Ok(ReadOutcome::Answer(answer)) => answer,
-        Ok(ReadOutcome::Forward(why)) => return Ok(LookedUp::Forward(why)),
+        Ok(ReadOutcome::Forward(why)) => return Ok(Lookup::Forward(why)),
         Ok(ReadOutcome::Past) => return Err(Failure::bad_request("Users read no past states")),
         Err(failure)
             if failure.kind == FailureKind::Sql && failure.message.starts_with("no such table") =>
@@ -126,7 +126,7 @@ pub(super) async fn look_up(
     };
     let unusable = |reason: &str| {
         let text = format!("the row '{name}' of {VIEW} cannot be used: {reason}");
-        LookedUp::Missing(Failure::new(FailureKind::Sql, text))
+        Lookup::Missing(Failure::new(FailureKind::Sql, text))
     };
     let sources = serde_json::from_slice(&answer.body.json).map(|it: Sources| it.rows);
     let source = match sources.as_deref() {
@@ -143,7 +143,7 @@ pub(super) async fn look_up(
         .guess(user, name)
         .filter(|it| it.definition.source == *source)
     {
-        return Ok(LookedUp::Found(known, answer.bookmark));
+        return Ok(Lookup::Found(known, answer.bookmark));
     }
     let definition = match Definition::of_source(name, source) {
         Ok(definition) => definition,
@@ -153,13 +153,13 @@ pub(super) async fn look_up(
         statement: definition.precondition(),
         hides_errors: !gateway.apps.shows_errors(),
     };
-    let known = Arc::new(Known {
+    let known = Arc::new(Prepared {
         definition,
         precondition: Arc::new(precondition),
     });
     definitions.keep(user, &known);
     definitions.warn_of_guard(user, database, &known.definition);
-    Ok(LookedUp::Found(known, answer.bookmark))
+    Ok(Lookup::Found(known, answer.bookmark))
 }
 
 /// Runs a read through the node's watched queries, within the user's SQL time limit.

@@ -148,7 +148,7 @@ fn respond(gateway: &LiveGateway, head: &Parts, failure: &Failure) -> Response {
     response
         .headers_mut()
         .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    gateway.signed(response)
+    gateway.with_served_by(response)
 }
 
 impl LogLimit {

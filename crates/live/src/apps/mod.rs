@@ -1,6 +1,6 @@
 //! The routes of apps, by which end users reach a database. `tidemark_apps` has the steps of a call.
 //!
-//! A request becomes a [`Visit`] when its token is verified and its user's account has admitted it. From then on it is routed like
+//! A request becomes a [`UserRequest`] when its token is verified and its user's account has admitted it. From then on it is routed like
 //! any other, with the right to write one database. A node that receives a forwarded request verifies and counts it again.
 //!
 //! | module | holds |
@@ -57,7 +57,7 @@ pub(crate) struct AppState {
 }
 
 /// The request of a user whom this node has admitted.
-pub(crate) struct Visit {
+pub(crate) struct UserRequest {
     pub(crate) credential: Credential,
     pub(crate) user: Arc<User>,
     _permit: Permit,
@@ -73,7 +73,7 @@ impl AppState {
         let Some((apps, folder)) = config else {
             return Self::default();
         };
-        let keep = apps.clone().keep_keys(folder, environment.clone());
+        let keep = apps.clone().refresh_keys(folder, environment.clone());
         tokio::spawn(closing.clone().run_until_cancelled_owned(keep));
         Self {
             apps,
@@ -91,7 +91,7 @@ impl AppState {
     }
 }
 
-impl Visit {
+impl UserRequest {
     /// Verifies the token in the request's header.
     pub(crate) async fn begin(
         gateway: &LiveGateway,
@@ -134,11 +134,11 @@ impl Visit {
 /// Creates the user's database from the app's template, unless it exists. The user's node sends this to the leader.
 pub(crate) async fn ensure_database(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
-    let visit = match async { Visit::begin(&gateway, &paths::variables(path)?, &head).await }.await
-    {
-        Ok(visit) => visit,
-        Err(failure) => return failure::refuse(&gateway, Route::Create, &head, &failure),
-    };
+    let visit =
+        match async { UserRequest::begin(&gateway, &paths::variables(path)?, &head).await }.await {
+            Ok(visit) => visit,
+            Err(failure) => return failure::refuse(&gateway, Route::Create, &head, &failure),
+        };
     let caller = &visit.caller(&gateway, Route::Create, &head);
     let work = async {
         let mut options = RequestOptions::read_open_ended(&head.headers)?;
@@ -169,7 +169,7 @@ pub(crate) async fn test_token(gateway: Shared, path: NamePath, request: Request
         app.sign_test_token(&body, gateway.environment.clock.unix_ms())
     };
     match work.await {
-        Ok(token) => gateway.signed(envelope::success(&json!({ "token": token }), None)),
+        Ok(token) => gateway.with_served_by(envelope::success(&json!({ "token": token }), None)),
         Err(failure) => failure::refuse(&gateway, Route::Tokens, &head, &failure),
     }
 }

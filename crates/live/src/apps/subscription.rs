@@ -16,7 +16,7 @@ use tidemark_gateway::http::options::RequestOptions;
 use tidemark_protocol::live::{Precondition, Subscription, Update, Watch, WatchMessage};
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, ReadContract, Value, Why, failure_texts};
 
-use super::definitions::{self, Known, LookedUp, TRIES_MAX};
+use super::definitions::{self, Lookup, Prepared, TRIES_MAX};
 use crate::api::LiveGateway;
 
 /// A subscription whose watches have a name in place of SQL, and the JSON of their arguments as the only parameter.
@@ -28,7 +28,7 @@ pub(crate) struct NamedQueries {
     user: Arc<User>,
     database: DatabaseId,
     inner: Box<dyn Subscription>,
-    watches: BTreeMap<u64, Box<Named>>,
+    watches: BTreeMap<u64, Box<NamedWatch>>,
     /// The watches whose names must be looked up.
     unknown: BTreeSet<u64>,
     /// The newest bookmark that the client has asked for.
@@ -37,7 +37,7 @@ pub(crate) struct NamedQueries {
     held_bytes: usize,
 }
 
-struct Named {
+struct NamedWatch {
     /// The client's watch. Its `etag` is updated with each result.
     watch: Watch,
     /// How many times the definition was found outdated since the last result.
@@ -80,7 +80,7 @@ impl NamedQueries {
     }
 
     /// Starts a watch on the node with this definition. Its first result is at `after` or later.
-    fn begin(&mut self, id: u64, known: &Known, after: Option<Bookmark>) -> Result<(), Failure> {
+    fn begin(&mut self, id: u64, known: &Prepared, after: Option<Bookmark>) -> Result<(), Failure> {
         let named = &self.watches[&id].watch;
         let [Value::Text(arguments)] = &named.statement.params[..] else {
             return Err(Failure::bad_request(
@@ -113,11 +113,9 @@ impl NamedQueries {
         let name = &named.statement.sql;
         match definitions::look_up(&self.gateway, &self.user, self.database, name, &options).await?
         {
-            LookedUp::Found(known, bookmark) => {
-                self.begin(id, &known, Some(bookmark)).map(|()| None)
-            }
-            LookedUp::Missing(refusal) => Err(refusal),
-            LookedUp::Forward(why) => Ok(Some(why)),
+            Lookup::Found(known, bookmark) => self.begin(id, &known, Some(bookmark)).map(|()| None),
+            Lookup::Missing(refusal) => Err(refusal),
+            Lookup::Forward(why) => Ok(Some(why)),
         }
     }
 
@@ -143,7 +141,8 @@ impl Subscription for NamedQueries {
             .apps
             .definitions
             .guess(&self.user, &watch.statement.sql);
-        self.watches.insert(id, Box::new(Named { watch, tries: 0 }));
+        self.watches
+            .insert(id, Box::new(NamedWatch { watch, tries: 0 }));
         if guess.is_none_or(|known| self.begin(id, &known, after).is_err()) {
             self.unknown.insert(id);
         }
@@ -179,7 +178,7 @@ impl Subscription for NamedQueries {
             let update = tokio::select! {
                 biased;
                 update = self.inner.next() => update,
-                failure = self.user.account.time_spent() => Update::Failed(failure),
+                failure = self.user.account.cpu_limit_reached() => Update::Failed(failure),
             };
             match update {
                 Update::Refused { id, failure } if Precondition::is_unmet(&failure) => {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidemark_gateway::{GatewayConfig, Keyring, ServeConfig};
 use tidemark_protocol::changes::{Item, Since};
 use tidemark_protocol::node::Role;
-use tidemark_test_gateway::changes::{CHANGES, Script, cursor, event, flood, item};
+use tidemark_test_gateway::changes::{CHANGES, Script, cursor, event, fill_buffers, item};
 use tidemark_test_gateway::double::{Double, KNOWN};
 use tidemark_test_gateway::server::{Serving, in_time, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -355,7 +355,7 @@ async fn consumer_that_takes_nothing_is_cut_off() {
     let (server, script) = leader(serving, |_| {}).await;
     let _unread = open(&server, "", &[]).await;
     let source = script.stream(Since::Now).await;
-    flood(&source);
+    fill_buffers(&source);
     in_time(source.closed()).await;
 }
 
@@ -366,7 +366,7 @@ async fn streams_leave_the_places_of_queries_and_do_not_delay_a_stop() {
     serving.0.drain = Duration::from_secs(600);
     let (server, script) = leader(serving, |_| {}).await;
     let _unread = open(&server, "", &[]).await;
-    flood(&script.stream(Since::Now).await);
+    fill_buffers(&script.stream(Since::Now).await);
     let idle = open(&server, "", &[]).await;
     let refused = server.get(CHANGES).await;
     assert_eq!(refused.header("connection"), Some("close"));

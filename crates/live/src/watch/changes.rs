@@ -16,14 +16,14 @@ use tidemark_gateway::access::Credential;
 use tidemark_gateway::http::paths::{NamePath, check_database, parse_query, variables};
 use tidemark_gateway::http::sockets::SUBSCRIBER_BYTES;
 use tidemark_gateway::metrics::Route;
-use tidemark_protocol::changes::{ChangeStream, ChangesRequest, Format, Item, Opened, Since};
+use tidemark_protocol::changes::{ChangeStream, ChangesRequest, Format, Item, OpenOutcome, Since};
 use tidemark_protocol::{Bookmark, DatabaseId, Failure};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::message::{Message, Messages};
 use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
-use super::search::{Found, Open, Search, handed_back};
+use super::search::{AnySource, OpenSource, Search, local_source_ended};
 use super::tokens::{Registration, Throttle};
 use crate::api::{LiveGateway, Shared};
 
@@ -42,11 +42,11 @@ pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -
         let mut consumer = Consumer::new(&gateway, name, request, credential.clone())?;
         match consumer
             .search
-            .first(caller, &consumer.wanted, &credential, &head)
+            .first(caller, &consumer.spec, &credential, &head)
             .await?
         {
             Ok(source) => consumer.source = Some(source),
-            Err(pointer) => return Ok(pointer),
+            Err(redirect) => return Ok(redirect),
         }
         let (uuid, is_for_node) = (consumer.search.uuid, consumer.search.is_for_node);
         let framing = match is_for_node {
@@ -84,14 +84,14 @@ pub(super) fn parameters(head: &Parts) -> Result<(ChangesRequest, bool), Failure
 }
 
 #[derive(Clone)]
-struct Wanted {
+struct StreamSpec {
     /// The client's request. Its `since` advances with each message sent.
     request: ChangesRequest,
     /// The bookmark from which this node can serve the stream itself instead of relaying it.
     returns_at: Arc<Mutex<Option<Bookmark>>>,
 }
 
-impl Open for Wanted {
+impl OpenSource for StreamSpec {
     type Local = Box<dyn ChangeStream>;
     const ROUTE: Route = Route::Changes;
     const UPGRADES: bool = false;
@@ -105,8 +105,8 @@ impl Open for Wanted {
             return Ok(None);
         };
         Ok(match changes.open(database, self.request.clone()).await? {
-            Opened::Stream(stream) => Some(stream),
-            Opened::Forward(forward) => {
+            OpenOutcome::Stream(stream) => Some(stream),
+            OpenOutcome::Forward(forward) => {
                 *self.returns_at.lock() = forward.until;
                 None
             }
@@ -122,9 +122,9 @@ impl Open for Wanted {
 
 /// One stream of changes, over HTTP or in a socket.
 pub(super) struct Consumer {
-    wanted: Wanted,
-    source: Option<Found<Box<dyn ChangeStream>>>,
-    search: Search<Wanted>,
+    spec: StreamSpec,
+    source: Option<AnySource<Box<dyn ChangeStream>>>,
+    search: Search<StreamSpec>,
     registration: Registration,
     alarm: Arc<Notify>,
     throttle: Throttle,
@@ -142,7 +142,7 @@ impl Consumer {
         request.validate()?;
         let (alarm, returns_at) = Default::default();
         Ok(Box::new(Self {
-            wanted: Wanted {
+            spec: StreamSpec {
                 request,
                 returns_at,
             },
@@ -173,7 +173,7 @@ impl Consumer {
             };
             let Some(message) = message else { continue };
             if let Message::Data { cursor, .. } = message {
-                self.wanted.request.since = cursor.into();
+                self.spec.request.since = cursor.into();
                 self.search.note_message();
             }
             return Ok(message);
@@ -183,24 +183,24 @@ impl Consumer {
     /// Waits for one event of the source, or of the search for one.
     async fn step(&mut self) -> Result<Option<Message>, Failure> {
         self.throttle.wait().await?;
-        if let Some(database) = self.may_return()
+        if let Some(database) = self.should_try_local()
             && let Ok(Some(message)) =
                 Box::pin(timeout(RETURN_WAIT, self.take_over(database))).await
         {
             return Ok(Some(message));
         }
         let received = match &mut self.source {
-            Some(Found::Here(stream)) => stream
+            Some(AnySource::Here(stream)) => stream
                 .next()
                 .await
                 .and_then(|item| self.message_of(item))
                 .map(Some),
-            Some(Found::There(relay)) => relay.next().await,
+            Some(AnySource::Relayed(relay)) => relay.next().await,
             None => {
-                let wanted = || (self.wanted.clone(), self.registration.credential());
+                let spec = || (self.spec.clone(), self.registration.credential());
                 match self
                     .search
-                    .next(wanted)
+                    .next(spec)
                     .await
                     .map_err(|it| self.search.explain(it))?
                 {
@@ -211,8 +211,8 @@ impl Consumer {
             }
         };
         received.or_else(|failure| {
-            let was_here = matches!(self.source.take(), Some(Found::Here(_)));
-            self.search.lose(failure, was_here).map(|()| None)
+            let was_here = matches!(self.source.take(), Some(AnySource::Here(_)));
+            self.search.source_lost(failure, was_here).map(|()| None)
         })
     }
 
@@ -232,39 +232,40 @@ impl Consumer {
             Item::Stale(reason) => Ok(Message::Stale(reason)),
             Item::End(cursor) => Ok(Message::End(cursor)),
             Item::Forward(forward) => {
-                *self.wanted.returns_at.lock() = forward.until;
-                Err(handed_back())
+                *self.spec.returns_at.lock() = forward.until;
+                Err(local_source_ended())
             }
         }
     }
 
     /// Returns the database if a relayed stream is between two transactions, and should now try switching to this node.
-    fn may_return(&mut self) -> Option<DatabaseId> {
-        let request = &self.wanted.request;
-        let (Some(Found::There(_)), Since::Cursor(cursor)) = (&self.source, request.since) else {
+    fn should_try_local(&mut self) -> Option<DatabaseId> {
+        let request = &self.spec.request;
+        let (Some(AnySource::Relayed(_)), Since::Cursor(cursor)) = (&self.source, request.since)
+        else {
             return None;
         };
         if cursor.inside.is_some() || request.net {
             return None;
         }
         let reached = self
-            .wanted
+            .spec
             .returns_at
             .lock()
             .take_if(|at| cursor.has_reached(at));
-        self.search.may_return(reached.is_some())
+        self.search.should_try_local(reached.is_some())
     }
 
     /// Switches from the relay to a local stream, but only once that stream has delivered a message.
     async fn take_over(&mut self, database: DatabaseId) -> Option<Message> {
         let mut stream = self
-            .wanted
+            .spec
             .open(&self.search.gateway, database)
             .await
             .ok()??;
         let first = self.message_of(stream.next().await.ok()?).ok();
         let first = first.filter(|it| matches!(it, Message::Data { .. }))?;
-        self.source = Some(Found::Here(stream));
+        self.source = Some(AnySource::Here(stream));
         Some(first)
     }
 }

@@ -106,7 +106,7 @@ pub(crate) async fn run(
             .insert(CACHE_CONTROL, CacheControl::NoStore.header());
     }
     if has_token_in_url {
-        if head.headers.contains_key(headers::GUARD) {
+        if head.headers.contains_key(headers::CRC_HEADER) {
             let headers = response.headers_mut();
             let for_client = headers.insert(CACHE_CONTROL, CacheControl::NoStore.header());
             headers.extend(for_client.map(|it| (NODE_CACHE_CONTROL, it)));
@@ -183,8 +183,8 @@ impl Routable for Get<'_> {
         false
     }
 
-    fn suits_a_copy(&self, options: &RequestOptions) -> bool {
-        suits_a_copy(options)
+    fn replica_can_answer(&self, options: &RequestOptions) -> bool {
+        replica_can_answer(options)
     }
 }
 
@@ -275,7 +275,7 @@ impl Get<'_> {
 }
 
 /// Whether a replica's copy could answer a read by GET with these options.
-pub(crate) fn suits_a_copy(options: &RequestOptions) -> bool {
+pub(crate) fn replica_can_answer(options: &RequestOptions) -> bool {
     options.read != ReadContract::FirstPrimary
         && matches!(
             options.freshness,

@@ -52,7 +52,7 @@ pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> R
         let counted = gateway.metrics.begin(Route::Live);
         let response = Box::pin(work).await.unwrap_or_else(|it| refusal(&it));
         counted.answered(response.status().as_u16());
-        return gateway.signed(response);
+        return gateway.with_served_by(response);
     }
 
     let mut response = gateway.answer_as(refusal, caller, &head, work).await;
@@ -99,9 +99,9 @@ async fn begin(
         watches.admit(credential.clone())?;
     }
     if (options.forwarded || upgrade.is_none())
-        && let Some(pointer) = watches.open(caller, credential, head).await?
+        && let Some(redirect) = watches.open(caller, credential, head).await?
     {
-        return Ok(pointer);
+        return Ok(redirect);
     }
     let database = watches.search.uuid;
     let response = match upgrade {

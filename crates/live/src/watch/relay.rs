@@ -23,7 +23,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tidemark_gateway::http::header;
 use tidemark_gateway::http::peer_failure::{broken, refusal};
-use tidemark_gateway::http::sockets::{Counted, SUBSCRIBER_BYTES, SocketPermit};
+use tidemark_gateway::http::sockets::{GaugeGuard, SUBSCRIBER_BYTES, SocketPermit};
 use tidemark_protocol::changes::{Cursor, StreamError};
 use tidemark_protocol::crc::body_crc;
 use tidemark_protocol::live::{ClientMessage, ETag};
@@ -48,10 +48,10 @@ const CRC_DIGITS: usize = 8;
 /// The connection on which this node receives one subscriber's messages from the leader.
 pub(super) struct Relay {
     link: Link,
-    heard_at: Instant,
+    received_at: Instant,
     /// The next `stale` message ends the relay, because the source was fresh before or has already sent one.
     ends_if_stale: bool,
-    _counted: (SocketPermit, Counted),
+    _counted: (SocketPermit, GaugeGuard),
 }
 
 enum Link {
@@ -76,7 +76,7 @@ impl Relay {
         };
         let _counted = (
             gateway.sockets.take(SUBSCRIBER_BYTES)?,
-            Counted::new(&gateway.metrics.relays),
+            GaugeGuard::new(&gateway.metrics.relays),
         );
         let link = if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let io = hyper::upgrade::on(response).await.map_err(|_| broken())?;
@@ -95,12 +95,12 @@ impl Relay {
                 unread: Bytes::new(),
             }
         };
-        let heard_at = Instant::now();
+        let received_at = Instant::now();
         Ok((
             database,
             Self {
                 link,
-                heard_at,
+                received_at,
                 ends_if_stale: false,
                 _counted,
             },
@@ -122,9 +122,9 @@ impl Relay {
     pub(super) async fn next(&mut self) -> Result<Option<Message>, Failure> {
         let silent = |_| Failure::unavailable(format!("the leader was silent for {SILENCE_MAX:?}"));
         loop {
-            let read = timeout_at(self.heard_at + SILENCE_MAX, self.link.read());
+            let read = timeout_at(self.received_at + SILENCE_MAX, self.link.read());
             let sealed = read.await.map_err(silent)??;
-            self.heard_at = Instant::now();
+            self.received_at = Instant::now();
             if let Some(sealed) = sealed {
                 return parse(unseal(sealed)?, &mut self.ends_if_stale);
             }

@@ -197,8 +197,8 @@ pub(super) fn refusal(failure: &Failure) -> Response {
 /// Returns whether it has changed the response.
 pub(crate) fn invite_retry(request: &HeaderMap, response: &mut Response) -> bool {
     let status = response.status();
-    let may_pass = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
-    if !may_pass || Framing::accepted(request) != Some(Framing::Events) {
+    let is_transient = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
+    if !is_transient || Framing::accepted(request) != Some(Framing::Events) {
         return false;
     }
     let Some(failure) = response.extensions_mut().remove::<Failure>() else {

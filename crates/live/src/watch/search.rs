@@ -38,7 +38,7 @@ const STALE_INTERVAL: Duration = Duration::from_secs(15);
 const RETURN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How to open a kind of subscription, either at this node or through another.
-pub(super) trait Open: Send + Sync + 'static {
+pub(super) trait OpenSource: Send + Sync + 'static {
     /// A source at this node.
     type Local: Send;
     /// The route that serves this kind of subscription.
@@ -57,9 +57,9 @@ pub(super) trait Open: Send + Sync + 'static {
     fn path(&self) -> String;
 }
 
-pub(super) enum Found<L> {
+pub(super) enum AnySource<L> {
     Here(L),
-    There(Box<Relay>),
+    Relayed(Box<Relay>),
 }
 
 /// The outcome of routing.
@@ -68,10 +68,10 @@ enum Routed<L> {
     Answer(Response),
 }
 
-type Try<L> = BoxFuture<'static, Result<(DatabaseId, Found<L>), Failure>>;
+type Try<L> = BoxFuture<'static, Result<(DatabaseId, AnySource<L>), Failure>>;
 
 /// One subscriber's database, and its search for a source whenever it has none.
-pub(super) struct Search<O: Open> {
+pub(super) struct Search<O: OpenSource> {
     pub(super) gateway: Arc<LiveGateway>,
     /// The name or UUID in the request.
     name: String,
@@ -97,7 +97,7 @@ struct Outage {
     skips_copy: bool,
 }
 
-impl<O: Open> Search<O> {
+impl<O: OpenSource> Search<O> {
     pub(super) fn new(gateway: &Arc<LiveGateway>, name: String) -> Self {
         Self {
             gateway: Arc::clone(gateway),
@@ -133,14 +133,14 @@ impl<O: Open> Search<O> {
     pub(super) async fn first(
         &mut self,
         caller: &Caller<'_>,
-        wanted: &O,
+        spec: &O,
         credential: &Credential,
         head: &Parts,
-    ) -> Result<Result<Found<O::Local>, Response>, Failure> {
+    ) -> Result<Result<AnySource<O::Local>, Response>, Failure> {
         let options = RequestOptions::read(&head.headers)?;
         self.is_for_node = options.forwarded;
         self.entry = self.gateway.entry_region(head);
-        let mut opening = Opening::new(&self.gateway, caller, &self.name, wanted, credential)?;
+        let mut opening = OpenAttempt::new(&self.gateway, caller, &self.name, spec, credential)?;
         // Report a timeout as unavailable, since clients do not retry a 408.
         let late = |mut failure: Failure| {
             if failure.kind == FailureKind::Deadline {
@@ -149,7 +149,7 @@ impl<O: Open> Search<O> {
             failure
         };
         match opening.route(&options).await.map_err(late)? {
-            Routed::Answer(pointer) if self.is_for_node => Ok(Err(pointer)),
+            Routed::Answer(redirect) if self.is_for_node => Ok(Err(redirect)),
             routed @ (Routed::Here(..) | Routed::Answer(_)) => {
                 let (uuid, found) = routed.accept(&self.gateway, &options).await.map_err(late)?;
                 self.uuid = Some(uuid);
@@ -161,8 +161,8 @@ impl<O: Open> Search<O> {
     /// Searches until there is a source. The inner error is the text of a `stale` message. It is cancel-safe.
     pub(super) async fn next(
         &mut self,
-        mut wanted: impl FnMut() -> (O, Credential),
-    ) -> Result<Result<Found<O::Local>, String>, Failure> {
+        mut spec: impl FnMut() -> (O, Credential),
+    ) -> Result<Result<AnySource<O::Local>, String>, Failure> {
         loop {
             let (database, is_first) = (self.database(), self.outage.is_none());
             let outage = self.outage.get_or_insert_with(Outage::new);
@@ -173,7 +173,7 @@ impl<O: Open> Search<O> {
                 Box::pin(try_once(
                     Arc::clone(&self.gateway),
                     database,
-                    wanted(),
+                    spec(),
                     pause,
                     skips_copy,
                 ))
@@ -226,7 +226,7 @@ impl<O: Open> Search<O> {
     }
 
     /// Notes that the source has ended. Returns its failure unless another source may do better.
-    pub(super) fn lose(&mut self, failure: Failure, was_here: bool) -> Result<(), Failure> {
+    pub(super) fn source_lost(&mut self, failure: Failure, was_here: bool) -> Result<(), Failure> {
         use FailureKind::{Damaged, NoDatabase, Unauthenticated, Unavailable};
         // `NoDatabase` may mean a move, and `Unauthenticated` that a relay used an ended watch's token. Retry both.
         if self.is_for_node
@@ -251,7 +251,7 @@ impl<O: Open> Search<O> {
     }
 
     /// Returns the database if a relayed subscriber should try this node now. A replica without a copy records a read miss.
-    pub(super) fn may_return(&mut self, is_due: bool) -> Option<DatabaseId> {
+    pub(super) fn should_try_local(&mut self, is_due: bool) -> Option<DatabaseId> {
         if !is_due && self.tried_at.elapsed() < RETURN_INTERVAL {
             return None;
         }
@@ -277,24 +277,24 @@ impl Outage {
 }
 
 /// Returns the failure for a local source that can no longer serve its subscriber.
-pub(super) fn handed_back() -> Failure {
+pub(super) fn local_source_ended() -> Failure {
     Failure::unavailable("the last copy cannot serve it any more")
 }
 
-async fn try_once<O: Open>(
+async fn try_once<O: OpenSource>(
     gateway: Arc<LiveGateway>,
     database: String,
-    (wanted, credential): (O, Credential),
+    (spec, credential): (O, Credential),
     pause: Option<Duration>,
     skips_copy: bool,
-) -> Result<(DatabaseId, Found<O::Local>), Failure> {
+) -> Result<(DatabaseId, AnySource<O::Local>), Failure> {
     if let Some(pause) = pause {
         sleep(pause).await;
     }
     let options = RequestOptions::read(&HeaderMap::new())?;
     // Build a new caller, since the subscriber's original request has ended.
     let caller = &gateway.caller_of(O::ROUTE, &credential);
-    let mut opening = Opening::new(&gateway, caller, &database, &wanted, &credential)?;
+    let mut opening = OpenAttempt::new(&gateway, caller, &database, &spec, &credential)?;
     opening.skips_copy = skips_copy;
     caller.check_token()?;
     // Create the database on first use, as a socket's token may arrive in a message. A known UUID means it has existed.
@@ -307,26 +307,26 @@ async fn try_once<O: Open>(
 }
 
 /// One attempt to open a source, as a request that runs locally or is forwarded.
-struct Opening<'o, O> {
+struct OpenAttempt<'o, O> {
     gateway: &'o LiveGateway,
     caller: &'o Caller<'o>,
     database: &'o str,
-    wanted: &'o O,
+    spec: &'o O,
     head: Parts,
     skips_copy: bool,
 }
 
-impl<'o, O: Open> Opening<'o, O> {
+impl<'o, O: OpenSource> OpenAttempt<'o, O> {
     fn new(
         gateway: &'o LiveGateway,
         caller: &'o Caller<'o>,
         database: &'o str,
-        wanted: &'o O,
+        spec: &'o O,
         credential: &Credential,
     ) -> Result<Self, Failure> {
         let mut request = Request::get(match credential.user() {
             Some(user) => format!("{APPS}{}/live", user.app.name),
-            None => format!("{OWN}databases/{database}/{}", wanted.path()),
+            None => format!("{OWN}databases/{database}/{}", spec.path()),
         });
         if let Some(token) = credential.token() {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
@@ -342,7 +342,7 @@ impl<'o, O: Open> Opening<'o, O> {
             gateway,
             caller,
             database,
-            wanted,
+            spec,
             head,
             skips_copy: false,
         })
@@ -360,7 +360,7 @@ impl<'o, O: Open> Opening<'o, O> {
     }
 }
 
-impl<O: Open> Routable for Opening<'_, O> {
+impl<O: OpenSource> Routable for OpenAttempt<'_, O> {
     type Output = Routed<O::Local>;
     const HAS_CONTRACT: bool = false;
 
@@ -377,7 +377,7 @@ impl<O: Open> Routable for Opening<'_, O> {
         if std::mem::take(&mut self.skips_copy) && self.gateway.health.upstream().is_some() {
             return Ok(Attempt::Forward(Why::Behind));
         }
-        let opened = options.within_deadline(self.wanted.open(self.gateway, database));
+        let opened = options.within_deadline(self.spec.open(self.gateway, database));
         Ok(match opened.await? {
             Some(local) => Attempt::Done(Routed::Here(database, local)),
             None => Attempt::Forward(Why::Behind),
@@ -396,7 +396,7 @@ impl<O: Open> Routable for Opening<'_, O> {
         false
     }
 
-    fn suits_a_copy(&self, _: &RequestOptions) -> bool {
+    fn replica_can_answer(&self, _: &RequestOptions) -> bool {
         true
     }
 }
@@ -406,14 +406,14 @@ impl<L> Routed<L> {
         self,
         gateway: &LiveGateway,
         options: &RequestOptions,
-    ) -> Result<(DatabaseId, Found<L>), Failure> {
+    ) -> Result<(DatabaseId, AnySource<L>), Failure> {
         match self {
-            Self::Here(database, local) => Ok((database, Found::Here(local))),
+            Self::Here(database, local) => Ok((database, AnySource::Here(local))),
             Self::Answer(response) => {
                 let (database, relay) = options
                     .within_deadline(Relay::accept(gateway, response))
                     .await?;
-                Ok((database, Found::There(Box::new(relay))))
+                Ok((database, AnySource::Relayed(Box::new(relay))))
             }
         }
     }

@@ -6,7 +6,7 @@ use tidemark_protocol::node::DeletedDatabase;
 use tidemark_protocol::{DatabaseId, Failure};
 
 use super::Search;
-use super::remote::{PAST_PATH, Question};
+use super::remote::{PAST_PATH, PastRequest};
 
 /// Serializes a [`DeletedDatabase`] between cells, including `is_undeleted`, which clients do not get.
 #[derive(Serialize, Deserialize)]
@@ -33,7 +33,7 @@ impl Search<'_> {
             let Some(cells) = directory.cells() else {
                 return self.history.deleted_here(name).await;
             };
-            let question = &Question::Deleted(name.map(str::to_owned));
+            let question = &PastRequest::Deleted(name.map(str::to_owned));
             let mut asked = Vec::new();
             for cell in cells
                 .living()

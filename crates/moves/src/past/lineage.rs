@@ -18,7 +18,7 @@ use tidemark_protocol::{
 };
 
 use super::remote::StateElsewhere;
-use super::stays::Before;
+use super::stays::Predecessor;
 use super::{CellHistory, FoundState, Search};
 
 /// The lookup timeout. An unreachable cell must fail a change stream before its first heartbeat signals "no change".
@@ -91,10 +91,10 @@ impl<'h> Lineage<'h> {
                     let mut stay = search.present(entry).await?;
                     while search.is_before(time_ms, &stay).await? {
                         stay = match search.before(&stay).await? {
-                            Before::Stay(earlier) if earlier.uuid == entry.uuid => earlier,
-                            Before::Stay(_) => return Err(self.before_undeletion()),
-                            Before::Lost(failure) => return Err(failure),
-                            Before::Nothing => return Ok(genesis_position()),
+                            Predecessor::Stay(earlier) if earlier.uuid == entry.uuid => earlier,
+                            Predecessor::Stay(_) => return Err(self.before_undeletion()),
+                            Predecessor::Lost(failure) => return Err(failure),
+                            Predecessor::Nothing => return Ok(genesis_position()),
                         };
                     }
                     search.at_time(entry, time_ms).await?

@@ -10,7 +10,7 @@ use tidemark_history::Peer;
 use tidemark_protocol::{Failure, FailureKind};
 
 use super::CellHistory;
-use super::remote::Question;
+use super::remote::PastRequest;
 
 pub(super) const MEMBER_PATH: &str = "/tidemark/v1/cell/past/member";
 /// The timeout for probing whether a member has the data. It is short, because other members are tried afterwards.
@@ -35,7 +35,11 @@ impl Members {
     }
 
     /// Returns the answer of the first member that has one. The order is fixed, so that one member sends all parts.
-    pub(super) async fn ask(&self, question: &Question, limit: Duration) -> Result<Bytes, Failure> {
+    pub(super) async fn ask(
+        &self,
+        question: &PastRequest,
+        limit: Duration,
+    ) -> Result<Bytes, Failure> {
         let mut failure = self.own_failure.clone();
         let Some(probe) = question.probe() else {
             return Err(failure);

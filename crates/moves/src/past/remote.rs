@@ -36,14 +36,14 @@ pub(super) const LOOKUP_WAIT: Duration = Duration::from_secs(8);
 const PIECE_WAIT: Duration = Duration::from_secs(20);
 /// The timeout of a rebuild grows by a second for this many pages.
 const PAGES_PER_SECOND_MIN: u32 = 2048;
-const QUESTION_BYTES_MAX: usize = 64 << 10;
+const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The size limit of a response whose length is not known beforehand.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// A history request. The response is the JSON of what [`CellHistory`] returns, unless noted otherwise.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Question {
+pub(super) enum PastRequest {
     Records(DatabaseId),
     Deleted(Option<String>),
     Time(Stay, u64),
@@ -64,10 +64,10 @@ pub(super) enum Question {
     /// The answer has the blocks that follow the state, as they are stored, from this offset on.
     Blocks(FoundState, u64),
     /// If the leader's history lacks the answer, the leader asks the other members.
-    AnyVoter(Box<Question>),
+    AnyVoter(Box<PastRequest>),
 }
 
-impl Question {
+impl PastRequest {
     pub(super) fn encode(&self) -> Bytes {
         serde_json::to_vec(self).expect("plain fields").into()
     }
@@ -84,7 +84,7 @@ impl Question {
     }
 
     async fn read(body: Body, deadline: Deadline) -> Result<Self, Failure> {
-        let body = deadline.timeout(to_bytes(body, QUESTION_BYTES_MAX)).await;
+        let body = deadline.timeout(to_bytes(body, REQUEST_BYTES_MAX)).await;
         let question = body
             .ok()
             .and_then(|body| serde_json::from_slice(&body.ok()?).ok());
@@ -98,7 +98,7 @@ impl Search<'_> {
     pub(super) async fn ask<A: DeserializeOwned>(
         &self,
         stay: &Stay,
-        question: Question,
+        question: PastRequest,
     ) -> Result<A, Failure> {
         self.check_not_removed(stay)?;
         let (directory, deadline) = (self.history.directory(), self.deadline_for(&question));
@@ -107,10 +107,10 @@ impl Search<'_> {
     }
 
     /// Returns a deadline that ends before the client's, so that the error can name the unreachable cell.
-    pub(super) fn deadline_for(&self, question: &Question) -> Deadline {
+    pub(super) fn deadline_for(&self, question: &PastRequest) -> Deadline {
         let is_list = matches!(
             question,
-            Question::Transactions { .. } | Question::Deleted(_)
+            PastRequest::Transactions { .. } | PastRequest::Deleted(_)
         );
         let limit = if is_list {
             DEADLINE_MAX
@@ -146,10 +146,10 @@ pub(super) struct StateElsewhere {
     directory: Arc<Directory>,
     state: FoundState,
     first_wait: Duration,
-    asked: Asked,
+    asked: Responder,
 }
 
-enum Asked {
+enum Responder {
     /// The leader of the state's cell answers.
     Leader,
     /// The cell's leader answers, or relays the answer of another member.
@@ -162,22 +162,22 @@ impl StateElsewhere {
     pub(super) fn new(search: &Search<'_>, state: FoundState) -> Self {
         Self {
             directory: Arc::clone(search.history.directory()),
-            first_wait: search.deadline_for(&Question::Size(state.clone())).limit,
+            first_wait: search.deadline_for(&PastRequest::Size(state.clone())).limit,
             state,
-            asked: Asked::Leader,
+            asked: Responder::Leader,
         }
     }
 
     pub(super) fn at_any_voter(search: &Search<'_>, state: FoundState) -> Self {
         Self {
-            asked: Asked::AnyVoter,
+            asked: Responder::AnyVoter,
             ..Self::new(search, state)
         }
     }
 
     pub(super) fn at_members(search: &Search<'_>, state: FoundState, own: Failure) -> Self {
         Self {
-            asked: Asked::Members(Members::new(search.history, own)),
+            asked: Responder::Members(Members::new(search.history, own)),
             first_wait: LOOKUP_WAIT,
             ..Self::new(search, state)
         }
@@ -185,8 +185,8 @@ impl StateElsewhere {
 
     /// Downloads a chunk of the archive blocks that follow the state.
     pub(super) async fn blocks(&self, offset: u64) -> Result<Bytes, Failure> {
-        let question = Question::Blocks(self.state.clone(), offset);
-        if let (Asked::AnyVoter, 0, Some(probe)) = (&self.asked, offset, question.probe()) {
+        let question = PastRequest::Blocks(self.state.clone(), offset);
+        if let (Responder::AnyVoter, 0, Some(probe)) = (&self.asked, offset, question.probe()) {
             // Probe first, to fail fast if the cell is unreachable. Otherwise the consumer would get a heartbeat.
             self.download(probe, 0, self.first_wait).await?;
         }
@@ -197,15 +197,15 @@ impl StateElsewhere {
     /// page against its hash. Blocks have their own CRCs.
     async fn download(
         &self,
-        question: Question,
+        question: PastRequest,
         bytes_max: usize,
         limit: Duration,
     ) -> Result<Bytes, Failure> {
         let (stay, deadline) = (&self.state.stay, Deadline::after(limit));
         let body = match &self.asked {
-            Asked::Leader => question.encode(),
-            Asked::AnyVoter => Question::AnyVoter(Box::new(question)).encode(),
-            Asked::Members(members) => return members.ask(&question, limit).await,
+            Responder::Leader => question.encode(),
+            Responder::AnyVoter => PastRequest::AnyVoter(Box::new(question)).encode(),
+            Responder::Members(members) => return members.ask(&question, limit).await,
         };
         let answer = self
             .directory
@@ -233,13 +233,13 @@ impl RemoteState for StateElsewhere {
 
     async fn hashes(&self) -> Result<Vec<u64>, Failure> {
         // Request the size first, to fail fast if the cell is unreachable. The rebuild may then take long.
-        let size = Question::Size(self.state.clone());
+        let size = PastRequest::Size(self.state.clone());
         let size = self
             .download(size, ANSWER_BYTES_MAX, self.first_wait)
             .await?;
         let pages: u32 = serde_json::from_slice(&size).map_err(|_| self.broke_off())?;
         let limit = DEADLINE_MAX + Duration::from_secs((pages / PAGES_PER_SECOND_MIN).into());
-        let question = Question::Hashes(self.state.clone());
+        let question = PastRequest::Hashes(self.state.clone());
         let table = self
             .download(question, pages as usize * size_of::<u64>(), limit)
             .await?;
@@ -253,7 +253,7 @@ impl RemoteState for StateElsewhere {
     }
 
     async fn pages(&self, pages: &[PageNo]) -> Result<Bytes, Failure> {
-        let question = Question::Pages(
+        let question = PastRequest::Pages(
             self.state.clone(),
             pages.iter().map(|page| page.0).collect(),
         );
@@ -310,7 +310,11 @@ async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response 
         Some(term) if voter.confirm(term, deadline).await => {}
         Some(_) | None => return not_leader(voter.other_leader()),
     }
-    let answer = async { server.answer(Question::read(body, deadline).await?).await };
+    let answer = async {
+        server
+            .answer(PastRequest::read(body, deadline).await?)
+            .await
+    };
     answer.await.unwrap_or_else(refusal)
 }
 
@@ -324,12 +328,12 @@ async fn serve_member(State(server): State<Arc<Server>>, request: Request) -> Re
 
 impl Server {
     async fn answer_member(&self, body: Body) -> Result<Response, Failure> {
-        let question = Question::read(body, Deadline::after(LOOKUP_WAIT)).await?;
+        let question = PastRequest::read(body, Deadline::after(LOOKUP_WAIT)).await?;
         let applied = |state: &FoundState| self.history.applied(state.stay.id);
         // If this member is only behind, it will have the state soon, so its failure must be retryable.
         let behind = match question.probe() {
-            Some(Question::Size(it)) => applied(&it).filter(|at| !at.reached(&it.position)),
-            Some(Question::Blocks(it, _)) => applied(&it).filter(|at| it.position.reached(at)),
+            Some(PastRequest::Size(it)) => applied(&it).filter(|at| !at.reached(&it.position)),
+            Some(PastRequest::Blocks(it, _)) => applied(&it).filter(|at| it.position.reached(at)),
             _ => return Ok(not_leader(None)),
         };
         self.history.archive()?;
@@ -339,21 +343,21 @@ impl Server {
         })
     }
 
-    async fn answer(&self, question: Question) -> Result<Response, Failure> {
+    async fn answer(&self, question: PastRequest) -> Result<Response, Failure> {
         let history = &*self.history;
         Ok(match question {
-            Question::Records(uuid) => reply(Records::read(history.voter(), uuid).await),
-            Question::Deleted(name) => {
+            PastRequest::Records(uuid) => reply(Records::read(history.voter(), uuid).await),
+            PastRequest::Deleted(name) => {
                 let deleted = history.deleted_here(name.as_deref()).await?;
                 reply(Ok(Vec::from_iter(deleted.into_iter().map(Deleted))))
             }
-            Question::Time(stay, time_ms) => reply(history.position_at(&stay, time_ms).await),
-            Question::Short(stay, epoch, seq) => reply(
+            PastRequest::Time(stay, time_ms) => reply(history.position_at(&stay, time_ms).await),
+            PastRequest::Short(stay, epoch, seq) => reply(
                 history
                     .position_of(&stay, ShortBookmark { epoch, seq })
                     .await,
             ),
-            Question::Transactions {
+            PastRequest::Transactions {
                 stay,
                 until,
                 schema_only,
@@ -366,14 +370,14 @@ impl Server {
                 };
                 reply(history.transactions(&stay, until, query).await)
             }
-            Question::Ancestry(stay, state, end) => {
+            PastRequest::Ancestry(stay, state, end) => {
                 reply(Ok(history.went_through(&stay, state, end).await))
             }
-            Question::Newest(uuid) => {
+            PastRequest::Newest(uuid) => {
                 reply(history.newest(uuid, Deadline::after(LOOKUP_WAIT)).await)
             }
-            Question::Size(state) => reply(Ok(history.size(&state).await?)),
-            Question::Blocks(state, offset) => {
+            PastRequest::Size(state) => reply(Ok(history.size(&state).await?)),
+            PastRequest::Blocks(state, offset) => {
                 let piece =
                     history
                         .archive()?
@@ -383,7 +387,7 @@ impl Server {
                     .map_err(|error| history.explain_next(&state, error));
                 piece?.into_response()
             }
-            Question::AnyVoter(question) => {
+            PastRequest::AnyVoter(question) => {
                 match Box::pin(self.answer((*question).clone())).await {
                     Ok(answer) => answer,
                     Err(own) => Members::new(history, own)
@@ -392,12 +396,12 @@ impl Server {
                         .into_response(),
                 }
             }
-            Question::Hashes(state) => {
+            PastRequest::Hashes(state) => {
                 let state = history.rebuild(&state).await?;
                 let hashes = state.pages().hashes().iter();
                 Vec::from_iter(hashes.flat_map(|hash| hash.to_le_bytes())).into_response()
             }
-            Question::Pages(state, pages) => {
+            PastRequest::Pages(state, pages) => {
                 let state = history.rebuild(&state).await?;
                 let pages = Vec::from_iter(pages.into_iter().take(REMOTE_PAGES_MAX).map(PageNo));
                 match on_thread(&*self.threads, move || state.pages().read_all(&pages)).await {

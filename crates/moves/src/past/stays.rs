@@ -13,7 +13,7 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, LocalId, Moment, Position};
 
 use super::Search;
-use super::remote::Question;
+use super::remote::PastRequest;
 
 /// The time that a database spent in one cell under one local id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -91,7 +91,7 @@ impl Stay {
 }
 
 /// Where a database was before its stay in a cell.
-pub(super) enum Before {
+pub(super) enum Predecessor {
     Stay(Stay),
     /// Nowhere: the stay began with the database's creation.
     Nothing,
@@ -169,7 +169,7 @@ impl Search<'_> {
         })
     }
 
-    pub(super) async fn before(&mut self, stay: &Stay) -> Result<Before, Failure> {
+    pub(super) async fn before(&mut self, stay: &Stay) -> Result<Predecessor, Failure> {
         let earlier = if let Some(arrival) = stay.arrival {
             Stay {
                 cell: arrival.from,
@@ -180,18 +180,18 @@ impl Search<'_> {
             }
         } else {
             if let Err(removed) = self.check_not_removed(stay) {
-                return Ok(Before::Lost(removed));
+                return Ok(Predecessor::Lost(removed));
             }
             self.fetch_records(stay).await?;
             match self.records.deleted.get(&stay.uuid) {
                 Some(deleted) => deleted.clone(),
-                None => return Ok(Before::Nothing),
+                None => return Ok(Predecessor::Nothing),
             }
         };
         Ok(self
             .with_arrival(earlier)
             .await?
-            .map_or_else(Before::Lost, Before::Stay))
+            .map_or_else(Predecessor::Lost, Predecessor::Stay))
     }
 
     /// Fills in `stay.arrival`. The inner failure means that the move is no longer on record, so the history is unusable.
@@ -214,7 +214,7 @@ impl Search<'_> {
     async fn fetch_records(&mut self, stay: &Stay) -> Result<(), Failure> {
         let fetched = match stay.cell == self.own {
             true => Records::read(self.history.voter(), stay.uuid).await?,
-            false => self.ask(stay, Question::Records(stay.uuid)).await?,
+            false => self.ask(stay, PastRequest::Records(stay.uuid)).await?,
         };
         self.records.arrivals.extend(fetched.arrivals);
         self.records.deleted.extend(fetched.deleted);

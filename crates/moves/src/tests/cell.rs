@@ -13,7 +13,8 @@ use tidemark_catalogue::changes::CHANGES_SCHEMA;
 use tidemark_catalogue::databases::PLACEMENT_SCHEMA;
 use tidemark_catalogue::settings::{CELL, set_setting};
 use tidemark_catalogue::{
-    Catalogue, CatalogueReader, CatalogueReading, Tables, Written, first_schema, moves, statement,
+    Catalogue, CatalogueReader, CatalogueReading, Tables, WriteOutcome, first_schema, moves,
+    statement,
 };
 use tidemark_cells::Voter;
 use tidemark_consensus::{RequestTable, TableSnapshot};
@@ -31,7 +32,7 @@ use tokio::time::{Instant, sleep};
 use crate::frame::Body;
 use crate::link::Link;
 use crate::moves::{not_leading, unavailable};
-use crate::{Held, Hold, MovableCopies, Moves, Question};
+use crate::{HeldDatabase, Hold, MovableCopies, MoveRequest, Moves};
 
 const CATALOGUE: LocalId = LocalId::CATALOGUE;
 
@@ -59,7 +60,7 @@ pub(super) enum Delivery {
     Late(Duration),
 }
 
-type Rule = Box<dyn FnMut(&Question) -> Delivery + Send>;
+type Rule = Box<dyn FnMut(&MoveRequest) -> Delivery + Send>;
 
 /// The network, the clock and the threads of all cells.
 pub(super) struct World {
@@ -79,7 +80,7 @@ impl World {
         })
     }
 
-    pub(super) fn deliver(&self, rule: impl FnMut(&Question) -> Delivery + Send + 'static) {
+    pub(super) fn deliver(&self, rule: impl FnMut(&MoveRequest) -> Delivery + Send + 'static) {
         *self.rule.lock() = Box::new(rule);
     }
 }
@@ -112,7 +113,7 @@ impl Random for World {
 impl Link for World {
     async fn ask(&self, cell: CellId, question: Bytes) -> Result<Body, Failure> {
         sleep(Duration::from_millis(10)).await;
-        let question = Question::decode(&question)?;
+        let question = MoveRequest::decode(&question)?;
         let delivery = (self.rule.lock())(&question);
         let moves = self.cells.lock()[&cell].upgrade().unwrap();
         let answer = async move { moves.answer(question).await.unwrap() };
@@ -223,7 +224,7 @@ impl Cell {
         id: LocalId,
         statements: &[Statement],
         request: Option<RequestId>,
-    ) -> Written {
+    ) -> WriteOutcome {
         self.with(id, |Opened { owner, .. }, requests| {
             let repeated = request.is_some_and(|request| requests.get(&request).unwrap().is_some());
             let stamp = Stamp {
@@ -238,7 +239,7 @@ impl Cell {
                 owner.apply_pending(record.header().next.seq).unwrap();
                 requests.note(record);
             }
-            Written {
+            WriteOutcome {
                 wrote: repeated || record.is_some(),
                 repeated,
             }
@@ -319,7 +320,7 @@ impl Tables for Cell {
         database: LocalId,
         statements: Vec<Statement>,
         request: Option<RequestId>,
-    ) -> Result<Written, Failure> {
+    ) -> Result<WriteOutcome, Failure> {
         let written = self.propose(term, || self.execute(database, &statements, request))?;
         self.refresh();
         Ok(written)
@@ -371,11 +372,11 @@ impl MovableCopies for Cell {
         Ok(self.with(id, |_, requests| requests.snapshot()))
     }
 
-    async fn hold(&self, _: Term, id: LocalId) -> Result<Held, Failure> {
+    async fn hold(&self, _: Term, id: LocalId) -> Result<HeldDatabase, Failure> {
         let position = self.open(id).await?.position().unwrap();
         let hashes = self.with(id, |opened, _| opened.owner.page_hashes());
         let hold = Box::new(Arc::clone(&self.writer).lock_owned().await);
-        Ok(Held {
+        Ok(HeldDatabase {
             hold,
             position,
             hashes,

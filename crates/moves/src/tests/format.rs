@@ -18,23 +18,23 @@ const AT: Position = Position {
 
 #[test]
 fn stored_question_is_read_and_none_that_is_damaged_or_cut() {
-    let ask = Ask::Pages {
+    let ask = RequestKind::Pages {
         base: AT,
-        wish: Wish::Finish,
+        wish: NextStep::Finish,
     };
-    let question = Question {
+    let question = MoveRequest {
         to: CellId(4),
         attempt: LocalId::first(uuid(1)),
         ask,
         hashes: vec![5, 6],
     };
     assert_eq!(question.encode(), STORED);
-    assert_eq!(Question::decode(STORED), Ok(question));
+    assert_eq!(MoveRequest::decode(STORED), Ok(question));
     for bit in 0..STORED.len() * 8 {
         let mut damaged = STORED.to_vec();
         damaged[bit / 8] ^= 1 << (bit % 8);
-        assert!(Question::decode(&damaged).is_err(), "bit {bit}");
-        assert!(Question::decode(&STORED[..bit / 8]).is_err());
+        assert!(MoveRequest::decode(&damaged).is_err(), "bit {bit}");
+        assert!(MoveRequest::decode(&STORED[..bit / 8]).is_err());
     }
 }
 

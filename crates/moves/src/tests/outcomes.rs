@@ -45,7 +45,7 @@ async fn position_epoch_ends_generations_and_late_edits_travel() {
         &cluster.cells[0],
         enter_epoch(&cluster, LocalId::first(database)).await,
     );
-    cluster.on(Wish::Finish, Delivery::Lost);
+    cluster.on(NextStep::Finish, Delivery::Lost);
     cluster.moves[0]
         .act(database, to(1), Deadline::after(A_WHILE))
         .await
@@ -111,11 +111,11 @@ async fn copy_of_another_epoch_is_refused() {
         ..genesis_position()
     };
     cluster.moves[0]
-        .ask_briefly(
+        .send_control(
             &row,
-            Ask::Pages {
+            RequestKind::Pages {
                 base,
-                wish: Wish::Finish,
+                wish: NextStep::Finish,
             },
         )
         .await
@@ -131,7 +131,7 @@ async fn starting_is_safe_to_repeat_and_a_cancel_needs_no_target() {
         MoveState::None
     );
     assert_eq!(cluster.act(0, to(0)).await.unwrap().state, MoveState::Done);
-    cluster.on(Wish::Finish, Delivery::Lost);
+    cluster.on(NextStep::Finish, Delivery::Lost);
     cluster.begin(1).await;
     let status = cluster.act(0, to(1)).await.unwrap();
     assert_eq!(
@@ -193,7 +193,7 @@ async fn two_moves_copy_at_a_time_and_a_queued_one_can_be_cancelled() {
 #[tokio::test(start_paused = true)]
 async fn large_rest_is_copied_while_writes_run_and_resumes_after_each_break() {
     let cluster = Cluster::start(2).await;
-    cluster.on(Wish::Finish, Delivery::Lost);
+    cluster.on(NextStep::Finish, Delivery::Lost);
     cluster.begin(1).await;
     cluster.run_sql("CREATE TABLE large(b)");
     for _ in 0..9 {
@@ -203,7 +203,7 @@ async fn large_rest_is_copied_while_writes_run_and_resumes_after_each_break() {
         ));
     }
     cluster.world.deliver(|_| Delivery::Whole);
-    assert_eq!(cluster.ask(Wish::Finish).await, Answer::Undecided);
+    assert_eq!(cluster.ask(NextStep::Finish).await, MoveReply::Undecided);
     assert!(cluster.insert(1));
     // No answer carries all pages.
     let (wishes, asked) = std::sync::mpsc::channel();
@@ -215,7 +215,7 @@ async fn large_rest_is_copied_while_writes_run_and_resumes_after_each_break() {
     let first = Vec::from_iter(asked.try_iter().flatten().take(2));
     assert_eq!(
         first,
-        [Wish::Finish, Wish::More],
+        [NextStep::Finish, NextStep::More],
         "writers do not wait for the pages of the broken answer"
     );
     assert_eq!(cluster.owner().unwrap().0, 1);
@@ -228,7 +228,7 @@ async fn target_cancels_if_it_has_no_room_for_the_pages() {
     for _ in 0..5 {
         cluster.run_sql("INSERT INTO t VALUES (zeroblob(1000000))");
     }
-    cluster.on(Wish::More, Delivery::Lost);
+    cluster.on(NextStep::More, Delivery::Lost);
     cluster.begin(1).await;
     // The folder in which the target would create its temporary file.
     let folder = cluster.cells[1].directory(cluster.row(1).await.target);
@@ -260,13 +260,13 @@ async fn each_cell_points_to_the_other_and_the_target_waits_once_it_is_given() {
         found.map(|it| it.map(|cell| cell.0)).map_err(|it| it.kind)
     };
     assert_eq!(locate(1, "db1").await, Ok(None));
-    cluster.on(Wish::Finish, Delivery::Lost);
+    cluster.on(NextStep::Finish, Delivery::Lost);
     cluster.begin(1).await;
     assert_eq!(
         [locate(0, "db1").await, locate(1, "db1").await],
         [Ok(Some(0)); 2]
     );
-    cluster.on(Wish::Finish, Delivery::Frames(1));
+    cluster.on(NextStep::Finish, Delivery::Frames(1));
     sleep(A_WHILE).await;
     assert_eq!(locate(0, &uuid(1).to_string()).await, Ok(Some(1)));
     assert_eq!(locate(1, "db1").await, Err(FailureKind::Unavailable));
@@ -281,12 +281,12 @@ async fn each_cell_points_to_the_other_and_the_target_waits_once_it_is_given() {
 #[tokio::test(start_paused = true)]
 async fn move_back_does_not_wait_for_done_and_rows_expire_with_the_history() {
     let cluster = Cluster::start(2).await;
-    cluster
-        .world
-        .deliver(|question| match matches!(question.ask, Ask::Done { .. }) {
+    cluster.world.deliver(
+        |question| match matches!(question.ask, RequestKind::Done { .. }) {
             true => Delivery::Lost,
             false => Delivery::Whole,
-        });
+        },
+    );
     for cell in [1, 0, 1] {
         cluster.begin(cell).await;
         assert_eq!(cluster.owner().unwrap().0, cell as usize);
@@ -326,7 +326,7 @@ async fn writers_do_not_wait_for_many_requests() {
         };
         requests.note(&pages.finish_with(header, &vec![0; LAST_BYTES_MAX]).unwrap());
     });
-    assert_eq!(cluster.ask(Wish::Finish).await, Answer::Undecided);
+    assert_eq!(cluster.ask(NextStep::Finish).await, MoveReply::Undecided);
     assert!(cluster.insert(1));
 }
 

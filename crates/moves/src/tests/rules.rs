@@ -4,8 +4,8 @@ use tidemark_catalogue::moves::steps;
 
 use super::*;
 
-fn cancel() -> Wish {
-    Wish::Cancel {
+fn cancel() -> NextStep {
+    NextStep::Cancel {
         reason: "no room".to_owned(),
     }
 }
@@ -25,7 +25,7 @@ async fn rule_2_writers_wait_as_long_as_the_decision_is_in_doubt() {
         .faults
         .lock()
         .extend([Fault::Unnoticed].into_iter().chain([Fault::Refused; 1000]));
-    let asked = tokio::time::timeout(A_WHILE, cluster.ask(Wish::Finish)).await;
+    let asked = tokio::time::timeout(A_WHILE, cluster.ask(NextStep::Finish)).await;
     assert!(asked.is_err(), "{asked:?}");
     // The target has disconnected, and writes must stay blocked.
     sleep(A_WHILE * 60).await;
@@ -46,7 +46,10 @@ async fn rule_4_given_is_said_only_after_the_source_has_read_it() {
     let give = steps::give(&cluster.row(0).await, genesis_position(), 0);
     cluster.cells[0].execute(LocalId::CATALOGUE, &give, None);
     assert!(cluster.owner().is_some());
-    assert!(matches!(cluster.ask(Wish::More).await, Answer::Given(_)));
+    assert!(matches!(
+        cluster.ask(NextStep::More).await,
+        MoveReply::Given(_)
+    ));
     assert_eq!(cluster.owner(), None);
 }
 
@@ -56,7 +59,10 @@ async fn rule_6_a_deletion_just_before_the_decision_counts() {
     let delete = statement("DELETE FROM databases", []);
     cluster.cells[0].execute(LocalId::CATALOGUE, &[delete], None);
     let reason = steps::DELETED.to_owned();
-    assert_eq!(cluster.ask(Wish::Finish).await, Answer::Refused { reason });
+    assert_eq!(
+        cluster.ask(NextStep::Finish).await,
+        MoveReply::Refused { reason }
+    );
     assert!(
         !*cluster.cells[0].writer.lock().await.lock(),
         "the outcome ends the doubt"
@@ -66,7 +72,7 @@ async fn rule_6_a_deletion_just_before_the_decision_counts() {
 #[tokio::test(start_paused = true)]
 async fn rule_8_the_decision_is_written_once() {
     for (first, state) in [
-        (Wish::Finish, RowState::Given),
+        (NextStep::Finish, RowState::Given),
         (cancel(), RowState::Refused),
     ] {
         let cluster = leaving().await;
@@ -88,24 +94,27 @@ async fn rule_8_the_decision_is_written_once() {
 async fn rule_9_refused_is_committed_before_it_is_said() {
     let cluster = leaving().await;
     cluster.cells[0].faults.lock().push_back(Fault::Lost);
-    assert!(matches!(cluster.ask(cancel()).await, Answer::Failed { .. }));
     assert!(matches!(
         cluster.ask(cancel()).await,
-        Answer::Refused { .. }
+        MoveReply::Failed { .. }
+    ));
+    assert!(matches!(
+        cluster.ask(cancel()).await,
+        MoveReply::Refused { .. }
     ));
     cluster.cells[0].elect();
     assert!(matches!(
-        cluster.ask(Wish::Finish).await,
-        Answer::Refused { .. }
+        cluster.ask(NextStep::Finish).await,
+        MoveReply::Refused { .. }
     ));
     assert!(cluster.insert(1));
 }
 
 /// A move that the source has decided, without the target receiving the decision. The target's copy has row 1 but not row 2.
-async fn given_unheard() -> Cluster {
+async fn undelivered_decision() -> Cluster {
     let cluster = Cluster::start(2).await;
     assert!(cluster.insert(1));
-    cluster.on(Wish::Finish, Delivery::Lost);
+    cluster.on(NextStep::Finish, Delivery::Lost);
     cluster.begin(1).await;
     assert!(cluster.insert(2));
     cluster.world.deliver(|_| Delivery::Frames(0));
@@ -128,7 +137,7 @@ async fn long_silence(cluster: &Cluster, cell: usize) {
 
 #[tokio::test(start_paused = true)]
 async fn rule_10_the_target_keeps_its_copy_unless_it_is_refused() {
-    let cluster = given_unheard().await;
+    let cluster = undelivered_decision().await;
     long_silence(&cluster, 1).await;
     assert_eq!(cluster.row(1).await.state, RowState::Copying);
     assert_eq!(cluster.settle().await, Some(1));
@@ -136,7 +145,7 @@ async fn rule_10_the_target_keeps_its_copy_unless_it_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn rule_11_the_source_keeps_its_copy_until_done() {
-    let cluster = given_unheard().await;
+    let cluster = undelivered_decision().await;
     long_silence(&cluster, 0).await;
     assert_eq!(cluster.cells[0].catalogue().unwrap().hidden().count(), 1);
     assert_eq!(cluster.settle().await, Some(1));
@@ -156,7 +165,7 @@ async fn rule_12_requests_travel() {
 
 #[tokio::test(start_paused = true)]
 async fn rule_13_a_leader_that_finds_the_pages_has_their_requests() {
-    let cluster = given_unheard().await;
+    let cluster = undelivered_decision().await;
     cluster.cells[1].faults.lock().push_back(Fault::Deposed);
     cluster.world.deliver(|_| Delivery::Whole);
     sleep(A_WHILE).await;

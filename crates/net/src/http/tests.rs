@@ -101,7 +101,7 @@ async fn failures_say_how_far_the_request_came() {
 
     let silent = server("");
     let error = ask(&silent, "here").await.expect_err("silence");
-    assert!(matches!(error, HttpError::Late { .. }), "{error:?}");
+    assert!(matches!(error, HttpError::Timeout { .. }), "{error:?}");
 
     let strange = server("hello\r\n\r\n");
     let error = ask(&strange, "here").await.expect_err("no HTTP");

@@ -30,17 +30,17 @@ pub enum Transport {
     /// Plain HTTP, from a client that may use it.
     Plain,
     /// Plain HTTP, from a client that must use TLS.
-    Unwanted,
+    PlainForbidden,
     /// TLS.
     Encrypted,
 }
 
 /// The [`Transport`] and the peer of a connection, for its request handlers. They are known after the first read.
 #[derive(Clone, Debug)]
-pub struct Way(Arc<Found>);
+pub struct ConnectionInfo(Arc<Inner>);
 
 #[derive(Debug)]
-struct Found {
+struct Inner {
     peer: SocketAddr,
     transport: AtomicU8,
     is_http2: AtomicBool,
@@ -51,7 +51,7 @@ struct Found {
 /// Why a peer is not authenticated by a node certificate.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Uncertified {
+pub enum PeerCertError {
     /// The connection is not encrypted, so there are no certificates.
     #[error("the connection is plain HTTP, on which no certificate can be shown")]
     Plain,
@@ -61,9 +61,9 @@ pub enum Uncertified {
     Refused(String),
 }
 
-impl Way {
+impl ConnectionInfo {
     fn new(peer: SocketAddr) -> Self {
-        Self(Arc::new(Found {
+        Self(Arc::new(Inner {
             peer,
             transport: AtomicU8::new(Transport::Plain as u8),
             is_http2: AtomicBool::new(false),
@@ -74,7 +74,7 @@ impl Way {
     pub fn transport(&self) -> Transport {
         match self.0.transport.load(Ordering::Relaxed) {
             byte if byte == Transport::Encrypted as u8 => Transport::Encrypted,
-            byte if byte == Transport::Unwanted as u8 => Transport::Unwanted,
+            byte if byte == Transport::PlainForbidden as u8 => Transport::PlainForbidden,
             _ => Transport::Plain,
         }
     }
@@ -89,11 +89,11 @@ impl Way {
     }
 
     /// Succeeds if the peer presented a certificate from a trusted CA. Always fails unless the listener requests certificates.
-    pub fn certified(&self) -> Result<(), Uncertified> {
+    pub fn certified(&self) -> Result<(), PeerCertError> {
         match (self.transport(), self.0.certificate.get()) {
-            (Transport::Plain | Transport::Unwanted, _) => Err(Uncertified::Plain),
-            (Transport::Encrypted, None) => Err(Uncertified::Missing),
-            (Transport::Encrypted, Some(Err(cause))) => Err(Uncertified::Refused(cause.clone())),
+            (Transport::Plain | Transport::PlainForbidden, _) => Err(PeerCertError::Plain),
+            (Transport::Encrypted, None) => Err(PeerCertError::Missing),
+            (Transport::Encrypted, Some(Err(cause))) => Err(PeerCertError::Refused(cause.clone())),
             (Transport::Encrypted, Some(Ok(()))) => Ok(()),
         }
     }
@@ -105,10 +105,10 @@ impl Way {
 
 /// An accepted TLS or plain connection. The first read detects which, and performs the handshake.
 #[derive(derive_more::Debug)]
-#[debug("Accepted {{ way: {way:?}, .. }}")]
-pub struct Accepted {
+#[debug("AcceptedStream {{ way: {way:?}, .. }}")]
+pub struct AcceptedStream {
     state: State,
-    way: Way,
+    way: ConnectionInfo,
 }
 
 type Opening = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
@@ -120,7 +120,7 @@ enum State {
     Failed,
 }
 
-impl Accepted {
+impl AcceptedStream {
     /// Wraps a stream. `plain` allows the peer to skip TLS. `client_trust` verifies its certificate, if one is requested.
     pub(super) fn new(
         stream: TcpStream,
@@ -129,7 +129,7 @@ impl Accepted {
         plain: bool,
         client_trust: Option<Trust>,
     ) -> Self {
-        let way = Way::new(peer);
+        let way = ConnectionInfo::new(peer);
         let opening = open(stream, acceptor, plain, client_trust, way.clone());
         Self {
             state: State::Opening(Box::pin(opening)),
@@ -137,7 +137,7 @@ impl Accepted {
         }
     }
 
-    pub(super) fn way(&self) -> Way {
+    pub(super) fn connection_info(&self) -> ConnectionInfo {
         self.way.clone()
     }
 
@@ -163,7 +163,7 @@ async fn open(
     acceptor: TlsAcceptor,
     plain: bool,
     client_trust: Option<Trust>,
-    way: Way,
+    way: ConnectionInfo,
 ) -> io::Result<Box<dyn Io>> {
     let opening = async {
         let mut first = [0];
@@ -173,7 +173,7 @@ async fn open(
             way.set_transport(if plain {
                 Transport::Plain
             } else {
-                Transport::Unwanted
+                Transport::PlainForbidden
             });
             return Ok(Box::new(stream) as Box<dyn Io>);
         }
@@ -193,7 +193,7 @@ async fn open(
     opened.inspect_err(|error| debug!(%error, "no TLS came about"))
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for AcceptedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -203,7 +203,7 @@ impl AsyncRead for Accepted {
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for AcceptedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

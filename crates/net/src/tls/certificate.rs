@@ -31,7 +31,7 @@ const WARN_EVERY: Duration = Duration::from_secs(86_400);
 /// The longest time that a starting node waits for its certificate to become valid. The issuer's clock may be ahead of this machine's.
 const START_WAIT: Duration = Duration::from_secs(60);
 /// The polling interval for a certificate that is not valid yet. Polling copes with changes of the clock.
-const EARLY_LOOK_EVERY: Duration = Duration::from_secs(1);
+const VALIDITY_POLL: Duration = Duration::from_secs(1);
 
 /// A certificate and its private key, reloaded when their files change.
 #[derive(derive_more::Debug)]
@@ -40,7 +40,7 @@ pub struct Certificate {
     files: Files,
     /// The files' content when they were first read.
     first: Content,
-    shown: Arc<Shown>,
+    resolver: Arc<CertResolver>,
 }
 
 #[derive(Clone, Debug)]
@@ -123,14 +123,14 @@ impl Certificate {
         let first = vec![read(&files.certificate)?, read(&files.key)?];
         let provider = provider();
         let key = files.parse(&first, &provider)?;
-        let shown = Arc::new(Shown {
+        let resolver = Arc::new(CertResolver {
             provider,
             current: ArcSwap::from_pointee(key),
         });
         Ok(Self {
             files,
             first,
-            shown,
+            resolver,
         })
     }
 
@@ -145,7 +145,7 @@ impl Certificate {
         tokio::select! {
             never = changes => never,
             never = self.take_changes(changed) => never,
-            never = self.warn_of_end() => never,
+            never = self.warn_of_expiry() => never,
         }
     }
 
@@ -153,17 +153,17 @@ impl Certificate {
         let path = self.files.certificate.display();
         let mut is_early = false;
         loop {
-            let is_new = timeout(EARLY_LOOK_EVERY, newest.changed()).await.is_ok();
+            let is_new = timeout(VALIDITY_POLL, newest.changed()).await.is_ok();
             if !is_new && !is_early {
                 continue;
             }
-            let understood = self.files.parse(&newest.borrow(), &self.shown.provider);
-            is_early = understood
+            let loaded = self.files.parse(&newest.borrow(), &self.resolver.provider);
+            is_early = loaded
                 .as_ref()
                 .is_err_and(|error| error.valid_in().is_some());
-            match understood {
+            match loaded {
                 Ok(key) => {
-                    self.shown.current.store(Arc::new(key));
+                    self.resolver.current.store(Arc::new(key));
                     info!(%path, "new connections are shown the new certificate");
                 }
                 Err(error) if !is_early => {
@@ -178,9 +178,9 @@ impl Certificate {
     }
 
     /// Warns the operator before the certificate expires and other nodes refuse this one.
-    async fn warn_of_end(&self) -> Infallible {
+    async fn warn_of_expiry(&self) -> Infallible {
         loop {
-            if let Some(end) = self.ends_within(WARN_BEFORE) {
+            if let Some(end) = self.expires_within(WARN_BEFORE) {
                 let path = self.files.certificate.display();
                 warn!(%path, %end, "the certificate ends soon: put a new one in its place");
             }
@@ -189,19 +189,19 @@ impl Certificate {
     }
 
     /// Returns the expiry date if the certificate or an intermediate expires within `time`.
-    fn ends_within(&self, time: Duration) -> Option<String> {
-        let current = self.shown.current.load();
+    fn expires_within(&self, time: Duration) -> Option<String> {
+        let current = self.resolver.current.load();
         let then = UnixTime::since_unix_epoch(
             Duration::from_secs(UnixTime::now().as_secs()).saturating_add(time),
         );
-        let error = refused_for(&current.cert, then, &self.shown.provider)?;
-        refusal::of_end(&error)
+        let error = verify_error_at(&current.cert, then, &self.resolver.provider)?;
+        refusal::expiry_date(&error)
     }
 
     /// Returns why the certificate is not valid for the name `host`, or `None` if it is.
-    pub fn refused_as(&self, host: &str) -> Option<String> {
+    pub fn name_mismatch(&self, host: &str) -> Option<String> {
         let name = ServerName::try_from(host).ok()?;
-        let current = self.shown.current.load();
+        let current = self.resolver.current.load();
         let parsed = ParsedCertificate::try_from(current.end_entity_cert().ok()?).ok()?;
         let refused = verify_server_name(&parsed, &name).err()?;
         let path = self.files.certificate.display();
@@ -210,12 +210,12 @@ impl Certificate {
         Some(format!("'{path}': {cause}"))
     }
 
-    pub(super) fn shown(&self) -> Arc<dyn ResolvesServerCert> {
-        Arc::clone(&self.shown) as Arc<dyn ResolvesServerCert>
+    pub(super) fn resolver(&self) -> Arc<dyn ResolvesServerCert> {
+        Arc::clone(&self.resolver) as Arc<dyn ResolvesServerCert>
     }
 
-    pub(super) fn shown_to_servers(&self) -> Arc<dyn ResolvesClientCert> {
-        Arc::clone(&self.shown) as Arc<dyn ResolvesClientCert>
+    pub(super) fn client_resolver(&self) -> Arc<dyn ResolvesClientCert> {
+        Arc::clone(&self.resolver) as Arc<dyn ResolvesClientCert>
     }
 }
 
@@ -269,7 +269,7 @@ impl Files {
         chain: &[CertificateDer<'static>],
         provider: &CryptoProvider,
     ) -> Result<(), CertificateError> {
-        let refused = refused_for(chain, UnixTime::now(), provider);
+        let refused = verify_error_at(chain, UnixTime::now(), provider);
         let when = refused.as_ref().and_then(refusal::of_time);
         let path = self.certificate.clone();
         let valid_in = refused.as_ref().and_then(refusal::until_valid);
@@ -285,16 +285,16 @@ impl Files {
 
 /// Returns the error from verifying a chain at `time` without any trusted CA. An unparsable certificate gives `None`, and is refused
 /// when it is matched with its key.
-fn refused_for(
+fn verify_error_at(
     chain: &[CertificateDer<'static>],
     time: UnixTime,
     provider: &CryptoProvider,
 ) -> Option<rustls::CertificateError> {
-    let (own, between) = chain.split_first()?;
+    let (own, intermediates) = chain.split_first()?;
     let checked = verify_server_cert_signed_by_trust_anchor(
         &ParsedCertificate::try_from(own).ok()?,
         &RootCertStore::empty(),
-        between,
+        intermediates,
         time,
         provider.signature_verification_algorithms.all,
     );
@@ -306,13 +306,13 @@ fn refused_for(
 
 /// Supplies the current certificate to TLS handshakes.
 #[derive(derive_more::Debug)]
-#[debug("Shown {{ .. }}")]
-struct Shown {
+#[debug("CertResolver {{ .. }}")]
+struct CertResolver {
     provider: Arc<CryptoProvider>,
     current: ArcSwap<CertifiedKey>,
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.current.load_full())
     }
@@ -320,7 +320,7 @@ impl ResolvesServerCert for Shown {
 
 /// Sends the certificate whichever CAs the server lists. The server's reason for rejecting it is more useful than a report that none
 /// was sent.
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for CertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.current.load_full())
     }

@@ -32,7 +32,7 @@ impl TlsConnector {
     pub fn new(trust: Trust, certificate: Option<&Certificate>) -> Self {
         let mut config = trust.client_config();
         if let Some(certificate) = certificate {
-            config.client_auth_cert_resolver = certificate.shown_to_servers();
+            config.client_auth_cert_resolver = certificate.client_resolver();
         }
         let tls = Arc::new(config).into();
         Self {
@@ -73,8 +73,8 @@ impl Connector for TlsConnector {
                 let text = format!("'{}' cannot be asked for over TLS: {error}", to.host);
                 io::Error::new(io::ErrorKind::InvalidInput, text)
             })?;
-            let shaken = self.tls.connect(name, stream).await;
-            let stream = shaken.map_err(|error| {
+            let handshake = self.tls.connect(name, stream).await;
+            let stream = handshake.map_err(|error| {
                 let cause = refusal::of_handshake(&error, &self.trust.name());
                 io::Error::new(error.kind(), format!("no TLS with {to}: {cause}"))
             })?;

@@ -9,7 +9,7 @@ use rustls::ServerConfig;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use super::accepted::{Accepted, Way};
+use super::accepted::{AcceptedStream, ConnectionInfo};
 use super::{Certificate, HTTP_1_1, HTTP_2, Trust, provider};
 use crate::listen::Listen;
 
@@ -37,7 +37,7 @@ pub struct TlsListener {
 
 impl TlsListener {
     /// Serves `certificate` on `listener`. With `client_trust`, clients are asked for a certificate of these authorities. A
-    /// client without one is still served, and [`Way::certified`] reports that.
+    /// client without one is still served, and [`ConnectionInfo::certified`] reports that.
     pub fn new(
         listener: TcpListener,
         certificate: &Certificate,
@@ -51,7 +51,7 @@ impl TlsListener {
             Some(trust) => builder.with_client_cert_verifier(trust.client_verifier()),
             None => builder.with_no_client_auth(),
         };
-        let mut config = builder.with_cert_resolver(certificate.shown());
+        let mut config = builder.with_cert_resolver(certificate.resolver());
         config.alpn_protocols = vec![HTTP_2.to_vec(), HTTP_1_1.to_vec()];
         Self {
             listener,
@@ -63,9 +63,9 @@ impl TlsListener {
 }
 
 impl Listen for TlsListener {
-    type Io = Accepted;
+    type Io = AcceptedStream;
 
-    async fn accept(&self) -> io::Result<Accepted> {
+    async fn accept(&self) -> io::Result<AcceptedStream> {
         let (stream, peer) = self.listener.accept().await?;
         stream.set_nodelay(true)?;
         let plain = match self.plain {
@@ -74,18 +74,24 @@ impl Listen for TlsListener {
             PlainHttp::Nobody => false,
         };
         let (acceptor, client_trust) = (self.acceptor.clone(), self.client_trust.clone());
-        Ok(Accepted::new(stream, peer, acceptor, plain, client_trust))
+        Ok(AcceptedStream::new(
+            stream,
+            peer,
+            acceptor,
+            plain,
+            client_trust,
+        ))
     }
 
     fn local_address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    async fn handshake(io: &mut Accepted) -> io::Result<()> {
+    async fn handshake(io: &mut AcceptedStream) -> io::Result<()> {
         poll_fn(|cx| io.poll_open(cx).map_ok(drop)).await
     }
 
-    fn way(io: &Accepted) -> Option<Way> {
-        Some(io.way())
+    fn connection_info(io: &AcceptedStream) -> Option<ConnectionInfo> {
+        Some(io.connection_info())
     }
 }

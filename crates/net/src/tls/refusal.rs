@@ -72,7 +72,7 @@ pub(super) fn of_certificate(error: &CertificateError, roots: &str) -> String {
 }
 
 /// Returns the expiry date if `error` is about an expired certificate.
-pub(super) fn of_end(error: &CertificateError) -> Option<String> {
+pub(super) fn expiry_date(error: &CertificateError) -> Option<String> {
     if let CertificateError::ExpiredContext { not_after, .. } = error {
         Some(date(*not_after).to_string())
     } else {

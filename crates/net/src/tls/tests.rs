@@ -87,7 +87,7 @@ async fn echo(listener: TlsListener) {
     loop {
         let mut stream = listener.accept().await.unwrap();
         tokio::spawn(async move {
-            let way = TlsListener::way(&stream).unwrap();
+            let way = TlsListener::connection_info(&stream).unwrap();
             let mut byte = [0];
             while stream.read_exact(&mut byte).await.is_ok() {
                 let transport = way.transport() as u8;
@@ -134,7 +134,7 @@ async fn both_kinds_come_on_one_port_and_who_says_nothing_keeps_nobody_waiting()
     for (who, plain) in [
         (PlainHttp::Local, Transport::Plain),
         (PlainHttp::All, Transport::Plain),
-        (PlainHttp::Nobody, Transport::Unwanted),
+        (PlainHttp::Nobody, Transport::PlainForbidden),
     ] {
         let address = serve(&certificate, who).await;
         let mut silent = TcpStream::connect(address.to_string()).await.unwrap();
@@ -159,12 +159,12 @@ async fn refused_certificate_is_refused_with_its_cause() {
     for name in ["db.example", "not for 127.0.0.1"] {
         assert!(text.contains(name), "{text}");
     }
-    let text = certificate.refused_as("127.0.0.1").unwrap();
+    let text = certificate.name_mismatch("127.0.0.1").unwrap();
     assert!(
         text.contains("cert") && text.contains("not for 127.0.0.1"),
         "{text}"
     );
-    assert_eq!(certificate.refused_as("db.example"), None);
+    assert_eq!(certificate.name_mismatch("db.example"), None);
 
     let other = World::new();
     let text = refusal(other.trust(), &address).await;
@@ -293,7 +293,7 @@ async fn seen(
     listener: &TlsListener,
     trust: &Trust,
     certificate: Option<&Certificate>,
-) -> Result<(), Uncertified> {
+) -> Result<(), PeerCertError> {
     let address = Address {
         tls: true,
         host: "127.0.0.1".to_owned(),
@@ -308,7 +308,7 @@ async fn seen(
     };
     let accept = async {
         let mut stream = listener.accept().await.unwrap();
-        let way = TlsListener::way(&stream).unwrap();
+        let way = TlsListener::connection_info(&stream).unwrap();
         // A client without a valid certificate is still served.
         assert_eq!(stream.read_u8().await.unwrap(), b'G');
         way.certified()
@@ -330,7 +330,7 @@ async fn node_is_known_by_its_certificate_and_everybody_else_is_served_without()
     let trust = world.trust();
     assert_eq!(seen(&listener, &trust, Some(&own)).await, Ok(()));
     let missing = seen(&listener, &trust, None).await;
-    assert_eq!(missing, Err(Uncertified::Missing));
+    assert_eq!(missing, Err(PeerCertError::Missing));
 
     let refused = async |certificate: &Certificate| {
         let seen = seen(&listener, &trust, Some(certificate)).await;

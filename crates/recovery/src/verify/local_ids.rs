@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tidemark_catalogue::{CatalogueReader, CatalogueReading};
 use tidemark_engine::{Control, Database, Options};
 use tidemark_host::{DiskPath, TempDir};
-use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::{CatalogueEntry, LocalId};
 
 const READ_WAIT: Duration = Duration::from_secs(60);
@@ -37,8 +37,8 @@ pub(super) fn explain(databases: &DiskPath) -> anyhow::Result<Vec<String>> {
 fn line(entry: &CatalogueEntry) -> Option<String> {
     let (id, uuid, name) = (entry.id, entry.uuid, entry.final_name());
     let state = match entry.hidden() {
-        Some(Hidden::Registry) => return Some(format!("{id} is the registry of names")),
-        Some(Hidden::Given(cell)) => &format!("has moved to cell {cell}"),
+        Some(HiddenReason::Registry) => return Some(format!("{id} is the registry of names")),
+        Some(HiddenReason::Given(cell)) => &format!("has moved to cell {cell}"),
         Some(_) => "is moving here",
         None if !entry.has_moved() => return None,
         None => "has moved here",

@@ -105,7 +105,7 @@ impl Model {
 
     /// Handles one request of a client. Returns whether its copy is up to date.
     fn answer(&mut self, copy: &mut Copy) -> bool {
-        let wanted = Wanted::Frames {
+        let wanted = PullTarget::Frames {
             generation: copy.generation,
             from: copy.frames + 1,
         };
@@ -178,9 +178,13 @@ fn a_place_that_there_never_was_is_refused() {
     let at = Model::new(0).at();
     let mut track = PageLog::begin((1, None), DATABASE, Term(1), (at, 3), None).unwrap();
     track.advance(&BTreeSet::from([PageNo(2), PageNo(3)]), at);
-    let frames = |generation, from| Wanted::Frames { generation, from };
+    let frames = |generation, from| PullTarget::Frames { generation, from };
     assert_eq!(track.reply(frames(2, 3), 3), Ok(Reply::Newest(2)));
-    for wanted in [frames(2, 4), frames(3, 1), Wanted::File { generation: 3 }] {
+    for wanted in [
+        frames(2, 4),
+        frames(3, 1),
+        PullTarget::File { generation: 3 },
+    ] {
         assert!(track.reply(wanted, 3).is_err(), "{wanted:?}");
     }
     // As many frames as the client has to count, though the database has fewer pages now.
@@ -195,7 +199,7 @@ fn a_place_that_there_never_was_is_refused() {
 fn generation_below_the_range_is_refused() {
     let at = Model::new(0).at();
     let track = PageLog::begin((500, None), DATABASE, Term(1), (at, 3), None).unwrap();
-    let due = |generation, from| track.reply(Wanted::Frames { generation, from }, 3);
+    let due = |generation, from| track.reply(PullTarget::Frames { generation, from }, 3);
     assert_eq!(due(501, 1), Ok(Reply::Newest(501)));
     for (generation, from) in [(1, 4), (2, 1), (499, 1), (499, 7)] {
         assert!(due(generation, from).is_err(), "{generation}, {from}");
@@ -211,8 +215,8 @@ fn new_range_lies_far_from_the_old_one_and_has_room() {
         let first = first_generation(known, random.u128(..).to_le_bytes());
         assert!((FIRST.start..=u32::MAX - ROOM_MIN).contains(&first));
         if let Some(known) = known {
-            let is_at_the_end = known > u32::MAX - ROOM_MIN - LEFT_OUT.end;
-            assert!(first >= known + LEFT_OUT.start || is_at_the_end);
+            let is_at_the_end = known > u32::MAX - ROOM_MIN - SKIPPED.end;
+            assert!(first >= known + SKIPPED.start || is_at_the_end);
         }
         known = Some(first + 1);
     }

@@ -160,7 +160,7 @@ impl Subscriber {
     }
 
     /// Records the round trip of a heartbeat.
-    pub(crate) fn echoed(&self, round_trip: Duration) {
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
         self.state.lock().round_trip = Some(round_trip);
     }
 

@@ -61,11 +61,11 @@ impl Readers<'_> {
     ) -> Option<Result<(Rendered, Position), ReadError>> {
         // Share the statements with the thread instead of cloning them: their parameters can take hundreds of megabytes.
         let statements = Arc::new(std::mem::take(&mut request.statements));
-        let (held, lent) = (Arc::clone(open), Arc::clone(&statements));
+        let (held, shared) = (Arc::clone(open), Arc::clone(&statements));
         let (asked, bounds, served_by) = (request.clone(), self.bounds, self.served_by.clone());
         let read = move |permit: &ReadPermit| {
             let mut sink = asked.renderer(bounds, &served_by);
-            let position = database(&held).read_in(permit, asked.run_max, &lent, &mut sink)?;
+            let position = database(&held).read_in(permit, asked.run_max, &shared, &mut sink)?;
             Ok((sink.finish(), position))
         };
         let read = database(open)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::response::Response;
 use tidemark_catalogue::epoch_ends::AncestryQuery;
-use tidemark_net::Admitted;
+use tidemark_net::AuthorizedPeer;
 use tokio::time::timeout;
 
 use super::Shipper;
@@ -46,7 +46,7 @@ impl Shipper {
     /// Accepts a replica's WebSocket for ancestry queries, and answers them until the replica has no more.
     pub fn accept_ancestry(
         self: Arc<Self>,
-        mut admitted: Admitted,
+        mut admitted: AuthorizedPeer,
         upgrade: WebSocketUpgrade,
     ) -> Response {
         let serve = move |mut socket: WebSocket| async move {
@@ -56,7 +56,7 @@ impl Shipper {
             tokio::select! {
                 () = rounds => {}
                 () = self.stop.cancelled() => {}
-                () = admitted.expelled() => {}
+                () = admitted.revoked() => {}
             }
         };
         upgrade

@@ -61,7 +61,7 @@ pub struct ImageSender {
     /// The hashes of the receiver's pages, updated as pages are sent ahead of `ImageBegin`.
     theirs: Vec<u64>,
     /// The pages that this pass has yet to send, with the hashes that they had when it began.
-    due: VecDeque<(PageNo, u64)>,
+    unsent: VecDeque<(PageNo, u64)>,
     /// Another pass ahead of `ImageBegin` runs only if at most this many pages differ.
     pass_pages_max: usize,
     stage: Stage,
@@ -70,7 +70,7 @@ pub struct ImageSender {
 #[derive(Debug)]
 enum Stage {
     Early,
-    /// The pages in `due` are being copied to the temporary file. The number counts those copied so far.
+    /// The pages in `unsent` are being copied to the temporary file. The number counts those copied so far.
     Saving(Box<Snapshot>, SavedPages, usize),
     /// `ImageBegin` was sent. The temporary file has the remaining pages, if there was disk space for it.
     Rest(Option<SavedPages>),
@@ -85,7 +85,7 @@ impl ImageSender {
         Self {
             term,
             theirs,
-            due: VecDeque::new(),
+            unsent: VecDeque::new(),
             pass_pages_max: if resumes { usize::MAX } else { 0 },
             stage: Stage::Early,
         }
@@ -120,7 +120,7 @@ impl ImageSender {
     fn step(&mut self, database: &Database) -> Result<Option<Vec<SourceMessage>>, ImageError> {
         let id = database.id();
         let messages = match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Early if self.due.is_empty() => self.next_pass(database),
+            Stage::Early if self.unsent.is_empty() => self.next_pass(database),
             Stage::Early => self.early(id, database.snapshot()?),
             Stage::Saving(snapshot, file, saved) => self.save(id, snapshot, file, saved),
             Stage::Rest(Some(mut file)) => {
@@ -143,8 +143,8 @@ impl ImageSender {
         self.theirs.resize(self.theirs.len().max(ours.len()), 0);
         let pages = (1..).map(PageNo).zip(ours).zip(&self.theirs);
         let differing = pages.filter(|((_, ours), theirs)| ours != *theirs);
-        self.due = differing.map(|(page, _)| page).collect();
-        let count = self.due.len();
+        self.unsent = differing.map(|(page, _)| page).collect();
+        let count = self.unsent.len();
         if (PASS_PAGES_MIN..=self.pass_pages_max).contains(&count) {
             self.pass_pages_max = count - count / 4;
             return self.early(id, snapshot);
@@ -163,10 +163,10 @@ impl ImageSender {
     fn early(&mut self, database: LocalId, mut snapshot: Snapshot) -> Messages {
         self.stage = Stage::Early;
         let within = self
-            .due
+            .unsent
             .partition_point(|(page, _)| page.0 <= snapshot.page_count());
-        self.due.truncate(within);
-        take_step(database, &mut self.due, |page, _, into| {
+        self.unsent.truncate(within);
+        take_step(database, &mut self.unsent, |page, _, into| {
             snapshot.page(page, into)?;
             self.theirs[page.0 as usize - 1] = page_hash(page, into);
             Ok(())
@@ -181,13 +181,13 @@ impl ImageSender {
         saved: usize,
     ) -> Messages {
         let mut image = [0; PAGE_SIZE];
-        for (page, _) in self.due.range(saved..).take(SAVE_PAGES) {
+        for (page, _) in self.unsent.range(saved..).take(SAVE_PAGES) {
             snapshot.page(*page, &mut image)?;
             if let Err(error) = file.push(&image) {
                 return Ok(self.begin_unsaved(database, &snapshot, &error));
             }
         }
-        if saved + SAVE_PAGES < self.due.len() {
+        if saved + SAVE_PAGES < self.unsent.len() {
             self.stage = Stage::Saving(snapshot, file, saved + SAVE_PAGES);
             return Ok(Vec::new());
         }
@@ -230,14 +230,14 @@ impl ImageSender {
         database: LocalId,
         mut read: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), ImageError>,
     ) -> Messages {
-        let mut messages = take_step(database, &mut self.due, |page, hash, into| {
+        let mut messages = take_step(database, &mut self.unsent, |page, hash, into| {
             read(page, into)?;
             if page_hash(page, into) != hash {
                 return Err(ImageError::Changed { page });
             }
             Ok(())
         })?;
-        if self.due.is_empty() {
+        if self.unsent.is_empty() {
             messages.push(SourceMessage::ImageEnd { database });
         } else {
             self.stage = Stage::Rest(None);
@@ -246,13 +246,13 @@ impl ImageSender {
     }
 }
 
-/// Removes up to `STEP_PAGES` pages from `due`, and reads them into messages.
+/// Removes up to `STEP_PAGES` pages from `unsent`, and reads them into messages.
 fn take_step(
     database: LocalId,
-    due: &mut VecDeque<(PageNo, u64)>,
+    unsent: &mut VecDeque<(PageNo, u64)>,
     mut read: impl FnMut(PageNo, u64, &mut [u8; PAGE_SIZE]) -> Result<(), ImageError>,
 ) -> Messages {
-    let step: Vec<_> = due.drain(..due.len().min(STEP_PAGES)).collect();
+    let step: Vec<_> = unsent.drain(..unsent.len().min(STEP_PAGES)).collect();
     let mut image = [0; PAGE_SIZE];
     let mut messages = Vec::new();
     for part in step.chunks(PAGES_PER_MESSAGE_MAX) {

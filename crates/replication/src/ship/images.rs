@@ -17,14 +17,14 @@ use crate::stream::SourceMessage;
 /// The most images sent concurrently. A replica never requests more.
 const IMAGES_MAX: usize = 32;
 /// The capacity of each image's queue of outgoing messages.
-const MESSAGES_AHEAD: usize = 4;
+const QUEUE_CAPACITY: usize = 4;
 /// Sending a larger transaction may outlast the connection, so a reconnecting replica gets a resumable image instead.
 const LARGE_TRANSACTION_BYTES: usize = 4 << 20;
 /// The timeout and poll interval of the wait for committed transactions to be applied before an image is read.
 const APPLY_WAIT: Duration = Duration::from_secs(30);
-const APPLY_LOOK_EVERY: Duration = Duration::from_millis(5);
+const APPLY_POLL_EVERY: Duration = Duration::from_millis(5);
 /// How often a transfer that is blocked on the connection checks whether the files are about to be deleted or replaced.
-const LEAVING_LOOK_EVERY: Duration = Duration::from_millis(250);
+const LEAVING_POLL_EVERY: Duration = Duration::from_millis(250);
 
 pub(super) struct Images {
     shipper: Arc<Shipper>,
@@ -35,17 +35,17 @@ pub(super) struct Images {
     hashes: HashMap<LocalId, Vec<u64>>,
     waiting: VecDeque<(LocalId, Vec<u64>)>,
     /// The transfers in progress, in round-robin order.
-    running: VecDeque<Running>,
+    running: VecDeque<Transfer>,
 }
 
-struct Running {
+struct Transfer {
     database: LocalId,
     messages: mpsc::Receiver<SourceMessage>,
     position: Option<Position>,
 }
 
 /// The next event of an image transfer.
-pub(super) enum Piece {
+pub(super) enum ImageEvent {
     Message(SourceMessage),
     End(LocalId, Position),
     Failed(LocalId),
@@ -74,7 +74,7 @@ impl Images {
 
     /// Whether a replica that reconnects at this position should get an image instead of the next transaction. A large transaction
     /// may have outlasted the last connection, and would restart on each new one, while an image resumes.
-    pub(super) fn is_better_from(&self, database: LocalId, position: Position) -> bool {
+    pub(super) fn prefers_image(&self, database: LocalId, position: Position) -> bool {
         let After::Transactions(next) = self.shipper.feed.after(database, position, 0) else {
             return false;
         };
@@ -122,7 +122,7 @@ impl Images {
     }
 
     /// Waits for the next event of any image transfer. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Piece {
+    pub(super) async fn next(&mut self) -> ImageEvent {
         self.start_waiting();
         let ready = poll_fn(|context| {
             let images = self.running.iter_mut().enumerate();
@@ -133,36 +133,41 @@ impl Images {
         let (at, message) = ready.await;
         let mut image = self.running.remove(at).expect("it was just polled");
         let Some(message) = message else {
-            return Piece::Failed(image.database);
+            return ImageEvent::Failed(image.database);
         };
         if let SourceMessage::ImageBegin { position, .. } = message {
             image.position = Some(position);
         } else if let SourceMessage::ImageEnd { database } = message {
-            return Piece::End(database, image.position.expect("it has begun"));
+            return ImageEvent::End(database, image.position.expect("it has begun"));
         }
         self.running.push_back(image);
-        Piece::Message(message)
+        ImageEvent::Message(message)
     }
 
     fn start_waiting(&mut self) {
         while self.running.len() < IMAGES_MAX
             && let Some((database, hashes)) = self.waiting.pop_front()
         {
-            let (to, messages) = mpsc::channel(MESSAGES_AHEAD);
-            self.running.push_back(Running {
+            let (to, messages) = mpsc::channel(QUEUE_CAPACITY);
+            self.running.push_back(Transfer {
                 database,
                 messages,
                 position: None,
             });
             self.shipper.metrics.images.inc();
             let sender = ImageSender::new(self.term, hashes, self.resumes);
-            tokio::spawn(make(Arc::clone(&self.shipper), database, sender, to));
+            tokio::spawn(produce_image(
+                Arc::clone(&self.shipper),
+                database,
+                sender,
+                to,
+            ));
         }
     }
 }
 
 /// Produces the messages of one image. On any failure the channel closes without an `ImageEnd`.
-async fn make(
+async fn produce_image(
     shipper: Arc<Shipper>,
     database: LocalId,
     sender: ImageSender,
@@ -180,21 +185,21 @@ async fn make(
             && !open.is_damaged()
             && positions().is_some_and(|(at, committed)| !at.reached(&committed))
         {
-            sleep(APPLY_LOOK_EVERY).await;
+            sleep(APPLY_POLL_EVERY).await;
         }
     };
     // The error `None` means that the transfer was cancelled.
     let copy = || ready(is_wanted().then(|| Arc::clone(open.database())).ok_or(None));
     let sink = |messages: Vec<_>| async {
         for message in messages {
-            let room = loop {
-                match timeout(LEAVING_LOOK_EVERY, to.reserve()).await {
-                    Ok(Ok(room)) => break room,
+            let permit = loop {
+                match timeout(LEAVING_POLL_EVERY, to.reserve()).await {
+                    Ok(Ok(permit)) => break permit,
                     Err(_elapsed) if is_wanted() => {}
                     Ok(Err(_)) | Err(_) => return Err(None),
                 }
             };
-            room.send(message);
+            permit.send(message);
         }
         Ok(())
     };

@@ -71,7 +71,12 @@ impl Jurisdictions {
     }
 
     /// Whether a node in `region` may hold this database. Every node may hold the catalogue.
-    pub(crate) fn may_lie_in(&self, database: LocalId, region: &Region, regions: &Regions) -> bool {
+    pub(crate) fn allow_region(
+        &self,
+        database: LocalId,
+        region: &Region,
+        regions: &Regions,
+    ) -> bool {
         let known = self.shipped.read();
         let jurisdiction = known.get(&database);
         database == LocalId::CATALOGUE

@@ -30,7 +30,7 @@ use prometheus_client::registry::Registry;
 use tidemark_catalogue::epoch_ends::AncestryQuery;
 use tidemark_host::Threads;
 use tidemark_host::budget::{Holder, Pool};
-use tidemark_net::Admitted;
+use tidemark_net::AuthorizedPeer;
 use tidemark_protocol::headers::{ADVERTISED, CELL, HOLDS, SOURCE, STREAM};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{ClusterId, LocalId, NodeId, Region, Regions};
@@ -46,8 +46,8 @@ use self::replica_stream::Request;
 use crate::feed::Feed;
 use crate::source::Source;
 use crate::stream::{
-    ASKS, CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED,
-    PAYLOAD_BYTES_MAX, RESUMES, TOLD_VOTERS, says,
+    CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, HeldState, Introduction, Lineage, PACKED,
+    PAYLOAD_BYTES_MAX, PROBES, RESUMES, VOTER_LISTS, has_feature,
 };
 
 /// The size limit of a message from a replica. The largest are those with page hashes.
@@ -133,12 +133,12 @@ impl Shipper {
     pub async fn accept_stream(
         self: Arc<Self>,
         cluster: ClusterId,
-        admitted: Admitted,
+        admitted: AuthorizedPeer,
         headers: &HeaderMap,
         upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
     ) -> Option<Response> {
         let holds = headers.get(HOLDS);
-        let holds = holds.and_then(|holds| Holds::parse(holds.as_bytes()));
+        let holds = holds.and_then(|holds| HeldState::parse(holds.as_bytes()));
         let introduction = self.introduce(cluster, holds).await?;
         Some(match upgrade {
             Ok(upgrade) => self.upgrade(introduction, admitted, headers, upgrade),
@@ -150,7 +150,7 @@ impl Shipper {
     pub fn upgrade(
         self: Arc<Self>,
         introduction: Introduction,
-        admitted: Admitted,
+        admitted: AuthorizedPeer,
         headers: &HeaderMap,
         upgrade: WebSocketUpgrade,
     ) -> Response {
@@ -163,12 +163,12 @@ impl Shipper {
             );
             return (StatusCode::CONFLICT, text).into_response();
         }
-        let knows_cells = says(features, CELLS);
+        let knows_cells = has_feature(features, CELLS);
         if !knows_cells && self.jurisdictions.cell().is_some() {
             return (StatusCode::CONFLICT, ShipError::OneCell.to_string()).into_response();
         }
-        let orphan =
-            says(features, CHILD).then(|| self.orphans.try_reserve(Holder::NODE, 1).ok_or(()));
+        let orphan = has_feature(features, CHILD)
+            .then(|| self.orphans.try_reserve(Holder::NODE, 1).ok_or(()));
         let Ok(orphan) = orphan.transpose() else {
             let max = self.orphans.size();
             let text = format!(
@@ -179,9 +179,9 @@ impl Shipper {
         let request = Request {
             admitted,
             url: text(ADVERTISED).map(str::to_owned),
-            wants_voters: says(features, TOLD_VOTERS),
-            packed: says(features, PACKED),
-            resumes: says(features, RESUMES),
+            wants_voters: has_feature(features, VOTER_LISTS),
+            packed: has_feature(features, PACKED),
+            resumes: has_feature(features, RESUMES),
             knows_cells,
             _orphan: orphan,
         };
@@ -190,7 +190,7 @@ impl Shipper {
             .max_frame_size(REPLICA_MESSAGE_BYTES_MAX)
             .on_upgrade(move |socket| replica_stream::serve(self, request, socket));
         let introduction = HeaderValue::try_from(introduction.text()).expect("plain ASCII");
-        let features = [ASKS, RESUMES, CHILDREN].join(", ");
+        let features = [PROBES, RESUMES, CHILDREN].join(", ");
         let features = HeaderValue::try_from(features).expect("plain ASCII");
         let headers = response.headers_mut();
         headers.insert(HeaderName::from_static(STREAM), features);
@@ -204,7 +204,11 @@ impl Shipper {
     }
 
     /// Returns this node's half of the stream handshake, or `None` if this node must not ship now.
-    async fn introduce(&self, cluster: ClusterId, holds: Option<Holds>) -> Option<Introduction> {
+    async fn introduce(
+        &self,
+        cluster: ClusterId,
+        holds: Option<HeldState>,
+    ) -> Option<Introduction> {
         let term = (*self.source.term().borrow())?;
         let catalogue = match holds {
             Some(holds) => {

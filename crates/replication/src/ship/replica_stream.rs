@@ -28,7 +28,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{SplitSink, SplitStream};
 use tidemark_host::budget::Reservation;
-use tidemark_net::{Admitted, Packer};
+use tidemark_net::{AuthorizedPeer, Packer};
 use tidemark_protocol::cluster::KnownReplica;
 use tidemark_protocol::{LocalId, NodeId, Position, Term};
 use tokio::sync::mpsc;
@@ -36,7 +36,7 @@ use tokio::time::timeout;
 
 use super::Shipper;
 use super::error::{REPLICA_WAIT, ShipError};
-use super::images::{Images, Piece};
+use super::images::{ImageEvent, Images};
 use super::sender::{Heartbeats, Sender};
 use crate::feed::{After, Hold, Subscriber};
 use crate::source::Withheld;
@@ -48,7 +48,7 @@ use crate::stream::{
 /// The bytes that are sent of one database before the next one is served.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The capacity of the queue of messages received from a replica.
-const MESSAGES_AHEAD: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 /// The timeout for registering a new replica with the cell. The replica's timeout for `Welcome` is longer.
 const RECORD_WAIT: Duration = Duration::from_secs(4);
 /// Time for a replica to close its side of a stream.
@@ -61,7 +61,7 @@ const UNANSWERED_MAX: u32 = 20;
 #[derive(Debug)]
 pub(crate) struct Request {
     /// The proof that the replica has authenticated with a secret.
-    pub(crate) admitted: Admitted,
+    pub(crate) admitted: AuthorizedPeer,
     pub(crate) url: Option<String>,
     pub(crate) wants_voters: bool,
     /// Whether the replica accepts compressed messages.
@@ -76,7 +76,7 @@ pub(crate) struct Request {
 /// Serves one replica until either side ends the stream.
 pub(crate) async fn serve(shipper: Arc<Shipper>, request: Request, socket: WebSocket) {
     let (sink, stream) = socket.split();
-    let (messages, inbox) = mpsc::channel(MESSAGES_AHEAD);
+    let (messages, inbox) = mpsc::channel(QUEUE_CAPACITY);
     // Reading has a task of its own, so that a large send never keeps echoes from being read.
     let reading = tokio::spawn(read(stream, messages));
     let result = ReplicaStream::begin(&shipper, &request, sink, inbox).await;
@@ -109,7 +109,7 @@ async fn read(
         };
         // Drop freshness probes when the queue is half full. They keep coming while a large message is sent, and would block the
         // replica's other messages.
-        if matches!(result, Ok(ReplicaMessage::Ask { .. })) && to.capacity() <= MESSAGES_AHEAD / 2 {
+        if matches!(result, Ok(ReplicaMessage::Ask { .. })) && to.capacity() <= QUEUE_CAPACITY / 2 {
             continue;
         }
         let ended = result.is_err();
@@ -121,7 +121,7 @@ async fn read(
 
 /// How far one database has been sent.
 #[derive(Debug)]
-enum Sent {
+enum SendState {
     /// Everything up to this position was sent.
     UpTo(Position),
     /// The replica's page hashes are awaited, or its image is being sent.
@@ -142,7 +142,7 @@ struct ReplicaStream<'a> {
     inbox: mpsc::Receiver<Result<ReplicaMessage, ShipError>>,
     subscriber: Arc<Subscriber>,
     term: Term,
-    sent: HashMap<LocalId, Sent>,
+    sent: HashMap<LocalId, SendState>,
     images: Images,
     /// Guards that keep a database's transactions in the feed, from the start of its image until the replica has been sent them all.
     holds: HashMap<LocalId, Hold>,
@@ -245,7 +245,7 @@ impl<'a> ReplicaStream<'a> {
         }
     }
 
-    async fn run(mut self, mut admitted: Admitted) -> ShipError {
+    async fn run(mut self, mut admitted: AuthorizedPeer) -> ShipError {
         let (shipper, term) = (self.shipper, self.term);
         let mut serving = shipper.source.term();
         shipper.metrics.replicas.inc();
@@ -254,7 +254,7 @@ impl<'a> ReplicaStream<'a> {
             biased;
             () = shipper.stop.cancelled() => ShipError::SteppedDown,
             _ = serving.wait_for(|serving| *serving != Some(term)) => ShipError::SteppedDown,
-            () = admitted.expelled() => ShipError::Expelled,
+            () = admitted.revoked() => ShipError::Expelled,
             Err(error) = self.work() => error,
         };
         shipper.metrics.replicas.dec();
@@ -275,7 +275,7 @@ impl<'a> ReplicaStream<'a> {
                 message = self.inbox.recv() => {
                     self.on_message(message.ok_or(ShipError::Closed)??).await?;
                 }
-                piece = self.images.next() => self.on_image_piece(piece).await?,
+                event = self.images.next() => self.on_image_event(event).await?,
                 () = subscriber.wait_for_changes() => {}
                 leads = confirmed(&mut self.probe) => self.on_confirmed(leads),
                 () = self.sender.heartbeats.due() => {
@@ -337,7 +337,7 @@ impl<'a> ReplicaStream<'a> {
         if let Some(Probe::Sending(stamp, missing)) = &mut self.probe {
             // The answer does not cover a database that awaits an image. The replica knows which those are.
             missing.retain(|database, newest| {
-                matches!(self.sent.get(database), Some(Sent::UpTo(at)) if !at.reached(newest))
+                matches!(self.sent.get(database), Some(SendState::UpTo(at)) if !at.reached(newest))
             });
             if missing.is_empty() {
                 let (stamp, term) = (*stamp, self.term);
@@ -372,7 +372,7 @@ impl<'a> ReplicaStream<'a> {
                 hashes,
             } => {
                 self.images.add_hashes(database, first, last, hashes)?;
-                if last && matches!(self.sent.get(&database), Some(Sent::Image)) {
+                if last && matches!(self.sent.get(&database), Some(SendState::Image)) {
                     self.holds
                         .insert(database, self.shipper.feed.hold(database));
                 }
@@ -394,7 +394,7 @@ impl<'a> ReplicaStream<'a> {
             }
             ReplicaMessage::Echo { stamp } => {
                 if let Some(round_trip) = self.sender.heartbeats.age_of(stamp) {
-                    self.subscriber.echoed(round_trip);
+                    self.subscriber.set_round_trip(round_trip);
                 }
             }
         }
@@ -411,7 +411,11 @@ impl<'a> ReplicaStream<'a> {
         self.subscriber.follow(database, position);
         let (shipper, region) = (self.shipper, &self.subscriber.region);
         let regions = &shipper.config.regions;
-        if !shipper.is_parent && !shipper.jurisdictions.may_lie_in(database, region, regions) {
+        if !shipper.is_parent
+            && !shipper
+                .jurisdictions
+                .allow_region(database, region, regions)
+        {
             return self.withhold(database, Withheld::Dropped).await;
         }
         if let Err(why) = shipper.source.follow(database, position, region) {
@@ -423,10 +427,10 @@ impl<'a> ReplicaStream<'a> {
                 if !shipper.is_parent {
                     self.check_lineage(database, position).await?;
                 }
-                if self.images.is_better_from(database, position) {
+                if self.images.prefers_image(database, position) {
                     self.ask_for_hashes(database).await?;
                 } else {
-                    self.sent.insert(database, Sent::UpTo(position));
+                    self.sent.insert(database, SendState::UpTo(position));
                 }
             }
             None => self.ask_for_hashes(database).await?,
@@ -454,7 +458,7 @@ impl<'a> ReplicaStream<'a> {
 
     async fn ask_for_hashes(&mut self, database: LocalId) -> Result<(), ShipError> {
         self.assert_within_jurisdiction(database);
-        self.sent.insert(database, Sent::Image);
+        self.sent.insert(database, SendState::Image);
         self.images.expect(database);
         let message = SourceMessage::NeedHashes { database };
         self.sender.send(message).await
@@ -510,7 +514,7 @@ impl<'a> ReplicaStream<'a> {
 
     /// Sends the next transactions of a database. Returns whether there may be more.
     async fn send_batch(&mut self, database: LocalId) -> Result<bool, ShipError> {
-        let Some(Sent::UpTo(position)) = self.sent.get(&database) else {
+        let Some(SendState::UpTo(position)) = self.sent.get(&database) else {
             return Ok(false);
         };
         match self
@@ -535,7 +539,7 @@ impl<'a> ReplicaStream<'a> {
                     let message = SourceMessage::Transaction { term, transaction };
                     self.sender.feed(message).await?;
                     self.subscriber.sent(database, next);
-                    self.sent.insert(database, Sent::UpTo(next));
+                    self.sent.insert(database, SendState::UpTo(next));
                     self.shipper.metrics.shipped.inc();
                     self.shipper.metrics.shipped_bytes.inc_by(bytes);
                 }
@@ -545,15 +549,15 @@ impl<'a> ReplicaStream<'a> {
         }
     }
 
-    async fn on_image_piece(&mut self, piece: Piece) -> Result<(), ShipError> {
-        let message = match piece {
-            Piece::Message(message) => message,
-            Piece::End(database, position) => {
-                self.sent.insert(database, Sent::UpTo(position));
+    async fn on_image_event(&mut self, event: ImageEvent) -> Result<(), ShipError> {
+        let message = match event {
+            ImageEvent::Message(message) => message,
+            ImageEvent::End(database, position) => {
+                self.sent.insert(database, SendState::UpTo(position));
                 self.subscriber.mark(database);
                 SourceMessage::ImageEnd { database }
             }
-            Piece::Failed(database) => {
+            ImageEvent::Failed(database) => {
                 // End only this subscription. The replica subscribes again if its catalogue still lists the database.
                 tracing::warn!(%database, "no whole state could be read for a replica");
                 let why = if self.shipper.is_parent {

@@ -54,7 +54,7 @@ struct LinkSpeed {
 }
 
 impl LinkSpeed {
-    fn took(&mut self, bytes: usize, waited: Duration) {
+    fn record(&mut self, bytes: usize, waited: Duration) {
         self.bytes += bytes;
         self.waited += waited;
         if self.bytes >= SAMPLE_BYTES {
@@ -109,7 +109,7 @@ pub(crate) struct Sender {
     packer: Option<Packer>,
     link: LinkSpeed,
     /// The bytes of messages since the last flush.
-    fed_bytes: usize,
+    unflushed_bytes: usize,
     threads: Arc<dyn Threads>,
     metrics: Metrics,
 }
@@ -128,7 +128,7 @@ impl Sender {
             sink,
             packer,
             link: LinkSpeed::default(),
-            fed_bytes: 0,
+            unflushed_bytes: 0,
             threads,
             metrics,
         }
@@ -143,7 +143,7 @@ impl Sender {
     /// Queues a message, which may stay in the buffer until the next [`Self::flush`].
     pub(crate) async fn feed(&mut self, message: SourceMessage) -> Result<(), ShipError> {
         let bytes = approximate_bytes(&message);
-        let bulk = self.fed_bytes + bytes >= BULK_BYTES;
+        let bulk = self.unflushed_bytes + bytes >= BULK_BYTES;
         let packer = self.packer.take_if(|_| !(bulk && self.link.fast));
         let large = if packer.is_some() {
             LARGE_PACKED_BYTES
@@ -160,14 +160,14 @@ impl Sender {
         }
         let encoded = encoded.map_err(ShipError::Pack)?;
         // The bytes are counted only now, because a heartbeat may have flushed the earlier ones meanwhile.
-        self.fed_bytes += bytes;
+        self.unflushed_bytes += bytes;
         let sent = encoded.len();
         self.metrics.sent_bytes.inc_by(sent as u64);
         let begun = Instant::now();
         let sending = self.sink.feed(Message::Binary(encoded));
-        in_time(self.fed_bytes, sending).await?;
+        with_timeout(self.unflushed_bytes, sending).await?;
         if bulk {
-            self.link.took(sent, begun.elapsed());
+            self.link.record(sent, begun.elapsed());
         }
         if bytes >= YIELD_BYTES {
             yield_now().await;
@@ -196,17 +196,17 @@ impl Sender {
         self.flush().await?;
         let encoded = self.heartbeats.message().encode();
         self.metrics.sent_bytes.inc_by(encoded.len() as u64);
-        in_time(0, self.sink.send(Message::Binary(encoded))).await
+        with_timeout(0, self.sink.send(Message::Binary(encoded))).await
     }
 
     /// Flushes all buffered messages to the connection.
     pub(crate) async fn flush(&mut self) -> Result<(), ShipError> {
         let begun = Instant::now();
-        let flushed = in_time(self.fed_bytes, self.sink.flush()).await;
-        if self.fed_bytes >= BULK_BYTES {
-            self.link.took(0, begun.elapsed());
+        let flushed = with_timeout(self.unflushed_bytes, self.sink.flush()).await;
+        if self.unflushed_bytes >= BULK_BYTES {
+            self.link.record(0, begun.elapsed());
         }
-        self.fed_bytes = 0;
+        self.unflushed_bytes = 0;
         flushed
     }
 
@@ -257,7 +257,7 @@ fn pack(message: &Bytes, packer: &mut Packer) -> std::io::Result<Bytes> {
 }
 
 /// Awaits a write, with a timeout that grows with `bytes`. The HTTP server closes a completely stalled connection sooner.
-async fn in_time(
+async fn with_timeout(
     bytes: usize,
     taken: impl Future<Output = Result<(), axum::Error>>,
 ) -> Result<(), ShipError> {
@@ -278,9 +278,9 @@ mod tests {
     use crate::feed::tests::transaction;
 
     /// Runs jobs on the calling thread, so that no time passes while a message is encoded.
-    struct AtOnce;
+    struct InlineThreads;
 
-    impl Threads for AtOnce {
+    impl Threads for InlineThreads {
         fn run(&self, job: Box<dyn FnOnce() + Send>) {
             job();
         }
@@ -294,7 +294,7 @@ mod tests {
             Ok(())
         });
         let heartbeats = Heartbeats::new(Term(1), REPLICA_WAIT);
-        let threads = Arc::new(AtOnce);
+        let threads = Arc::new(InlineThreads);
         let metrics = Metrics::default();
         let mut sender = Sender::new(Box::pin(link), None, heartbeats, threads, metrics);
         let (term, transaction) = (Term(1), transaction(LocalId::CATALOGUE, 1, 2048));

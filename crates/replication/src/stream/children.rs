@@ -5,7 +5,8 @@ use tidemark_protocol::NodeId;
 use tidemark_protocol::node::ReplicaStatus;
 
 use super::{
-    StreamError, VOTER_URL_BYTES_MAX, at_most, get_region, get_url, put_region, put_url, want,
+    StreamError, VOTER_URL_BYTES_MAX, at_most, get_region, get_url, put_region, put_url,
+    require_bytes,
 };
 
 /// The most children that a parent has for one cell.
@@ -34,11 +35,11 @@ pub(super) fn get(from: &mut Bytes) -> Result<Vec<ReplicaStatus>, StreamError> {
     let mut children = Vec::new();
     while !from.is_empty() {
         at_most(children.len() + 1, CHILDREN_MAX)?;
-        want(from, 5 * 8 + 1)?;
+        require_bytes(from, 5 * 8 + 1)?;
         let [node, databases, behind, confirm_lag_ms, round_trip_us] =
             [(); 5].map(|()| from.get_u64_le());
         let length = usize::from(from.get_u8());
-        want(from, length)?;
+        require_bytes(from, length)?;
         children.push(ReplicaStatus {
             node: NodeId(node),
             region: get_region(&mut from.split_to(length))?,

@@ -7,9 +7,9 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{ClusterId, Epoch, NodeId, Position, Term};
 
 /// Feature flag: the source supports freshness probes. A source without it would close the connection on a probe.
-pub const ASKS: &str = "asks";
+pub const PROBES: &str = "asks";
 /// Feature flag: the replica accepts the list of voters.
-pub const TOLD_VOTERS: &str = "voters";
+pub const VOTER_LISTS: &str = "voters";
 /// Feature flag: the replica requests compression of large messages.
 pub const PACKED: &str = "zstd";
 /// Feature flag for resumable images. A replica with it keeps pages that arrive before `ImageBegin`. A source with it guarantees that
@@ -53,7 +53,7 @@ impl From<Option<bool>> for Lineage {
 
 /// The replica's state, sent in the handshake's header [`tidemark_protocol::headers::HOLDS`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Holds {
+pub struct HeldState {
     /// The position of the replica's catalogue.
     pub catalogue: Position,
 }
@@ -66,7 +66,7 @@ pub struct Introduction {
     pub term: Term,
     /// The epoch of the source's catalogue.
     pub epoch: Epoch,
-    /// Whether the source's catalogue went through the position that the replica sent in [`Holds`].
+    /// Whether the source's catalogue went through the position that the replica sent in [`HeldState`].
     pub catalogue: Lineage,
     /// The cell whose databases the source sends. Earlier versions omit it, and support only the home cell.
     #[serde(default = "home")]
@@ -90,11 +90,11 @@ fn home() -> CellId {
 }
 
 /// Whether the comma-separated header `tidemark-stream` lists this feature flag.
-pub fn says(header: &str, word: &str) -> bool {
-    header.split(',').any(|said| said.trim() == word)
+pub fn has_feature(header: &str, word: &str) -> bool {
+    header.split(',').any(|feature| feature.trim() == word)
 }
 
-impl Holds {
+impl HeldState {
     /// Returns the value of the header.
     pub fn text(&self) -> String {
         serde_json::to_string(self).expect("numbers")

@@ -75,7 +75,7 @@ impl Forwarder {
             }
             match self.try_at(&upstream, route, outgoing, options).await {
                 Ok(Forwarded::NotRun(_)) => {}
-                Ok(Forwarded::Answered(answer)) if ends_doubt(&answer, options) => {
+                Ok(Forwarded::Answered(answer)) if settles_outcome(&answer, options) => {
                     return Ok(Forwarded::Answered(answer));
                 }
                 Ok(Forwarded::Answered(_)) | Err(_) => break,
@@ -91,7 +91,7 @@ impl Forwarder {
 }
 
 /// Whether the response to an in-doubt retry can replace the lost original response.
-pub(crate) fn ends_doubt(answer: &Response, options: &RequestOptions) -> bool {
+pub(crate) fn settles_outcome(answer: &Response, options: &RequestOptions) -> bool {
     let head = answer.headers();
     let length = header::parsed::<u64>(head, CONTENT_LENGTH);
     let is_short = length.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN);

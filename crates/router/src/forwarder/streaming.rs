@@ -20,7 +20,7 @@ use tidemark_protocol::{Failure, FailureKind};
 use tokio::time::sleep;
 use tracing::{Instrument, warn};
 
-use super::{Forwarder, addressed, returned, unavailable};
+use super::{Forwarder, build_request, decode_answer, unavailable};
 use crate::DatabaseRoute;
 use crate::http::crc;
 use crate::trace;
@@ -40,8 +40,11 @@ impl Forwarder {
         head: &Parts,
         body: Body,
     ) -> Result<Response, Failure> {
-        let upstream = match route.far() {
-            Some(cell) => self.far_leader(cell, Deadline::after(SILENCE_WAIT)).await,
+        let upstream = match route.remote_cell() {
+            Some(cell) => {
+                self.remote_leader(cell, Deadline::after(SILENCE_WAIT))
+                    .await
+            }
             None => route.upstream(),
         };
         let Some(upstream) = upstream else {
@@ -58,13 +61,13 @@ impl Forwarder {
         let mut headers =
             self.outgoing_headers(route, &span, &head.headers, Some(id), DEADLINE_MAX);
         crc::add_to_request(head, &mut headers, None);
-        let request = addressed(&upstream, head, headers, Body::new(body))?;
+        let request = build_request(&upstream, head, headers, Body::new(body))?;
         self.forwarded.inc();
         tokio::select! {
             sent = self.client.send(request).instrument(span.clone()) => match sent {
                 Ok(answer) => {
                     trace::answered(&span, answer.status().as_u16());
-                    returned(answer).map_err(|damaged| {
+                    decode_answer(answer).map_err(|damaged| {
                         warn!(%upstream, %damaged, "an answer is not what was sent");
                         unavailable(format!("the answer of {upstream} was damaged"))
                     })
@@ -75,7 +78,7 @@ impl Forwarder {
                     Err(unavailable(format!("{upstream} cannot be reached")))
                 }
             },
-            () = pause(&moved) => {
+            () = stalled(&moved) => {
                 warn!(%upstream, request = %id, "a body is stuck on its way");
                 Err(unavailable(format!("sending to {upstream} has stalled")))
             }
@@ -88,7 +91,7 @@ impl Forwarder {
     }
 }
 
-async fn pause(moved: &AtomicU64) {
+async fn stalled(moved: &AtomicU64) {
     let mut before = moved.load(Ordering::Relaxed);
     loop {
         sleep(SILENCE_WAIT).await;

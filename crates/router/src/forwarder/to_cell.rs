@@ -20,10 +20,10 @@ use crate::http::options::RequestOptions;
 const PROBE_AGE_MAX: Duration = Duration::from_millis(20);
 
 /// The outcome of sending a request to a cell.
-pub(crate) enum Sent {
+pub(crate) enum SendOutcome {
     Answered(Response),
     /// Nothing ran, and the next try should go to this cell at once. `None`: the cell knows nothing of the database.
-    Pointer(Option<CellId>),
+    Redirect(Option<CellId>),
     /// Nothing ran. This is the answer if no leader is found.
     NotRun(Result<Response, Failure>),
     InDoubt(InDoubt),
@@ -37,68 +37,71 @@ impl Forwarder {
         outgoing: &'r Outgoing<'r>,
         options: &'r RequestOptions,
         retry: Option<Option<&'r str>>,
-    ) -> BoxFuture<'r, Result<Sent, Failure>> {
+    ) -> BoxFuture<'r, Result<SendOutcome, Failure>> {
         Box::pin(async move {
-            let (cell, is_far) = (route.cell.unwrap_or(CellId::HOME), route.far().is_some());
-            if is_far && self.directory.is_removed(cell) {
-                return Ok(Sent::Pointer(None));
+            let (cell, is_remote) = (
+                route.cell.unwrap_or(CellId::HOME),
+                route.remote_cell().is_some(),
+            );
+            if is_remote && self.directory.is_removed(cell) {
+                return Ok(SendOutcome::Redirect(None));
             }
             // Probe first: a write sent to a frozen node would have an unknown outcome.
-            let upstream = if is_far && (retry.is_some() || self.directory.is_missed(cell)) {
-                self.far_leader(cell, options.deadline).await
+            let upstream = if is_remote && (retry.is_some() || self.directory.is_leaderless(cell)) {
+                self.remote_leader(cell, options.deadline).await
             } else {
                 route.upstream()
             };
             let Some(upstream) = upstream else {
-                return Ok(Sent::NotRun(Err(no_leader(cell))));
+                return Ok(SendOutcome::NotRun(Err(no_leader(cell))));
             };
-            if let Some(silent) = retry.filter(|_| !is_far)
+            if let Some(silent) = retry.filter(|_| !is_remote)
                 && (silent == Some(&upstream) || !self.is_ready(&upstream).await)
             {
-                return Ok(Sent::NotRun(Err(no_leader(cell))));
+                return Ok(SendOutcome::NotRun(Err(no_leader(cell))));
             }
             let refused = match self.try_at(&upstream, route, outgoing, options).await {
                 Err(ForwardError::Failed(failure)) => return Err(failure),
-                Err(ForwardError::InDoubt(doubt)) => return Ok(Sent::InDoubt(doubt)),
+                Err(ForwardError::InDoubt(doubt)) => return Ok(SendOutcome::InDoubt(doubt)),
                 // A voter that is cut off reports an outage, though the others may have a leader.
                 Ok(Forwarded::Answered(answer)) if is_unavailable(&answer) => {
-                    Sent::NotRun(Ok(answer))
+                    SendOutcome::NotRun(Ok(answer))
                 }
-                Ok(Forwarded::Answered(answer)) => return Ok(Sent::Answered(answer)),
-                Ok(Forwarded::NotRun(Ok(answer))) if has_pointer(&answer) => {
+                Ok(Forwarded::Answered(answer)) => return Ok(SendOutcome::Answered(answer)),
+                Ok(Forwarded::NotRun(Ok(answer))) if is_redirect(&answer) => {
                     let (head, body) = answer.into_parts();
                     // Read the response body, so that the connection can be reused.
                     let _ = timeout(PROBE_WAIT, to_bytes(body, PROBE_BYTES_MAX)).await;
                     if let Some(next) = header::text(&head.headers, headers::CELL) {
-                        return Ok(Sent::Pointer(next.parse().ok()));
+                        return Ok(SendOutcome::Redirect(next.parse().ok()));
                     }
-                    if is_far {
+                    if is_remote {
                         self.directory
-                            .pass_over(cell, &upstream, Some(&head.headers));
-                        return Ok(Sent::Pointer(Some(cell)));
+                            .skip_voter(cell, &upstream, Some(&head.headers));
+                        return Ok(SendOutcome::Redirect(Some(cell)));
                     }
-                    Sent::NotRun(Err(no_leader(cell)))
+                    SendOutcome::NotRun(Err(no_leader(cell)))
                 }
-                Ok(Forwarded::NotRun(outcome)) => Sent::NotRun(outcome),
+                Ok(Forwarded::NotRun(outcome)) => SendOutcome::NotRun(outcome),
             };
-            if is_far
-                && let Some(leader) = self.far_leader(cell, options.deadline).await
+            if is_remote
+                && let Some(leader) = self.remote_leader(cell, options.deadline).await
                 && leader != upstream
             {
-                return Ok(Sent::Pointer(Some(cell)));
+                return Ok(SendOutcome::Redirect(Some(cell)));
             }
             Ok(refused)
         })
     }
 
     /// Asks the voters of another cell which of them leads.
-    pub(super) async fn far_leader(&self, cell: CellId, deadline: Deadline) -> Option<String> {
+    pub(super) async fn remote_leader(&self, cell: CellId, deadline: Deadline) -> Option<String> {
         let probe = Box::pin(self.directory.probe(cell, PROBE_AGE_MAX));
         deadline.timeout(probe).await.ok()?
     }
 }
 
-fn has_pointer(answer: &Response) -> bool {
+fn is_redirect(answer: &Response) -> bool {
     let head = answer.headers();
     head.contains_key(headers::CELL) || head.contains_key(headers::LEADER)
 }

@@ -28,7 +28,7 @@ use tracing::warn;
 use crate::http::envelope::{self, Pieces};
 use crate::http::header::{self, FORWARDED_BY};
 
-const GUARD: HeaderName = HeaderName::from_static(headers::GUARD);
+const CRC_HEADER: HeaderName = HeaderName::from_static(headers::CRC_HEADER);
 /// An answer up to this size is in memory anyway, so its body gets a CRC.
 const HELD_BYTES_MAX: u64 = 1 << 30;
 
@@ -43,7 +43,7 @@ fn text(message_crc: MessageCrc) -> HeaderValue {
 
 /// Reads the CRC that the sender declared.
 fn declared(headers: &HeaderMap) -> Result<MessageCrc, CrcError> {
-    let text = header::text(headers, GUARD);
+    let text = header::text(headers, CRC_HEADER);
     text.ok_or(CrcError::Missing)?.parse()
 }
 
@@ -52,7 +52,7 @@ pub fn add_to_request(head: &Parts, headers: &mut HeaderMap, body: Option<&Bytes
     let body = body.map(|body| body_crc([&body[..]]));
     let words = [head.method.as_str(), target(&head.uri)];
     let message_crc = MessageCrc::of(&words, header_pairs(headers), body);
-    headers.insert(GUARD, text(message_crc));
+    headers.insert(CRC_HEADER, text(message_crc));
 }
 
 /// An incoming request, classified by its sender.
@@ -72,7 +72,7 @@ where
 {
     // One pass over the few header names costs less than two lookups.
     let mut names = request.headers().keys();
-    if !names.any(|name| *name == FORWARDED_BY || *name == GUARD) {
+    if !names.any(|name| *name == FORWARDED_BY || *name == CRC_HEADER) {
         return Arrival::Client(request);
     }
     let (head, body) = request.into_parts();
@@ -131,7 +131,7 @@ pub async fn add_to_response(response: Response) -> Response {
         (body, None)
     };
     let message_crc = MessageCrc::of(&[head.status.as_str()], header_pairs(&head.headers), crc);
-    head.headers.insert(GUARD, text(message_crc));
+    head.headers.insert(CRC_HEADER, text(message_crc));
     Response::from_parts(head, body)
 }
 
@@ -145,7 +145,7 @@ where
     B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
 {
     let crc = declared(headers)?.check_head(&[status.as_str()], header_pairs(headers))?;
-    headers.remove(GUARD);
+    headers.remove(CRC_HEADER);
     Ok(match crc {
         Some(crc) => Body::new(CheckedBody::new(body, crc)),
         None => Body::new(body),

@@ -130,7 +130,7 @@ pub fn refused(status: StatusCode, body: Vec<u8>, failure: &Failure) -> Response
     let to = response.headers_mut();
     to.insert(FAILURE, HeaderValue::from_static(failure.kind.name()));
     let second = Duration::from_secs(1);
-    let told = if failure.kind == FailureKind::Unavailable {
+    let retry_wait = if failure.kind == FailureKind::Unavailable {
         // `Retry-After` has whole seconds, so omit it for shorter waits. Rounding up would delay clients far too long during an
         // election, and their own initial backoff is about right.
         failure
@@ -142,7 +142,7 @@ pub fn refused(status: StatusCode, body: Vec<u8>, failure: &Failure) -> Response
     } else {
         failure.retry_after
     };
-    if let Some(wait) = told {
+    if let Some(wait) = retry_wait {
         let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
         to.insert(RETRY_AFTER, HeaderValue::from(seconds));
     }

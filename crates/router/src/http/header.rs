@@ -24,11 +24,11 @@ pub const ZSTD: HeaderValue = HeaderValue::from_static("zstd");
 pub const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Returns the header with the client's host, unless a proxy has set it already.
-pub fn forwarded_host(came: &HeaderMap) -> Option<(HeaderName, HeaderValue)> {
-    if came.contains_key(&FORWARDED_HOST) {
+pub fn forwarded_host(incoming: &HeaderMap) -> Option<(HeaderName, HeaderValue)> {
+    if incoming.contains_key(&FORWARDED_HOST) {
         return None;
     }
-    Some((FORWARDED_HOST, came.get(HOST)?.clone()))
+    Some((FORWARDED_HOST, incoming.get(HOST)?.clone()))
 }
 
 /// Returns the value of a header, unless it is missing or not plain text.

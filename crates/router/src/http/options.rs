@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderValue};
 use tidemark_host::Deadline;
 use tidemark_protocol::contract::{
-    DEADLINE_DEFAULT, DEADLINE_MAX, LONG_WORK_MAX, ReadWish, ReadWishError,
+    DEADLINE_DEFAULT, DEADLINE_MAX, LONG_WORK_MAX, ReadHeader, ReadWishError,
 };
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
@@ -16,7 +16,7 @@ use tidemark_protocol::{
 use crate::http::header::BOOKMARK;
 
 /// All headers that are read here have this prefix, except the session's bookmark.
-const OWN: &str = "tidemark-";
+const HEADER_PREFIX: &str = "tidemark-";
 
 /// What the headers of one request ask for.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +67,10 @@ impl RequestOptions {
         from: &HeaderMap,
     ) -> Result<Self, Failure> {
         // Most requests have none of these headers, and looking up each name costs as much as parsing their SQL.
-        if !from.keys().any(|name| name.as_str().starts_with(OWN)) {
+        if !from
+            .keys()
+            .any(|name| name.as_str().starts_with(HEADER_PREFIX))
+        {
             return Ok(Self {
                 deadline: Deadline::after(time),
                 read: session.unwrap_or_default(),
@@ -160,14 +163,14 @@ impl RequestOptions {
 }
 
 /// Reads `tidemark-read`, which may be spread over several lines.
-fn wish(from: &HeaderMap) -> Result<ReadWish, Failure> {
+fn wish(from: &HeaderMap) -> Result<ReadHeader, Failure> {
     let lines = from.get_all(headers::READ).into_iter();
     let lines: Option<Vec<_>> = lines.map(|line| line.to_str().ok()).collect();
     let Some(lines) = lines else {
         return Err(invalid(headers::READ, "not plain text"));
     };
     if lines.is_empty() {
-        return Ok(ReadWish::default());
+        return Ok(ReadHeader::default());
     }
     let wish = lines.join(",").parse();
     wish.map_err(|error| {
@@ -182,7 +185,7 @@ fn wish(from: &HeaderMap) -> Result<ReadWish, Failure> {
 /// Combines the session's contract with what `tidemark-read` asks for.
 fn contract(
     session: Option<ReadContract>,
-    wish: ReadWish,
+    wish: ReadHeader,
 ) -> Result<(ReadContract, Freshness), Failure> {
     let session = match (session, wish.bookmark) {
         (Some(_), Some(bookmark)) => {

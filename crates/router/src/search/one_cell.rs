@@ -14,7 +14,7 @@
 
 use tidemark_protocol::{Failure, FailureKind, Why};
 
-use super::{Search, Tried};
+use super::{Search, TryOutcome};
 use crate::forwarder::{Forwarded, is_outage};
 use crate::{Attempt, DatabaseRoute, ExtraRetry, Routable, trace};
 
@@ -22,31 +22,31 @@ impl<R: Routable> Search<'_, R> {
     pub(super) async fn try_one_cell(
         &mut self,
         route: DatabaseRoute<'_>,
-    ) -> Result<Tried<R::Output>, Failure> {
+    ) -> Result<TryOutcome<R::Output>, Failure> {
         let (node, directory) = (route.node(), route.directory());
         // The cluster has got its second cell since the request came, and the database may have moved there.
         if self.first.is_none() && directory.is_needed() {
             let searched = Box::pin(self.route.run(self.request, &self.options));
-            return searched.await.map(Tried::Done);
+            return searched.await.map(TryOutcome::Done);
         }
         let retry = self.request.extra_retry();
         if self.first.is_some() || !(R::NEEDS_LEADER && route.upstream().is_some()) {
             let why = match self.attempt().await {
-                Ok(Attempt::Done(output)) => return Ok(Tried::Done(output)),
+                Ok(Attempt::Done(output)) => return Ok(TryOutcome::Done(output)),
                 Ok(Attempt::Forward(why)) => why,
-                Ok(Attempt::InCell(_)) => return Ok(Tried::Again),
+                Ok(Attempt::InCell(_)) => return Ok(TryOutcome::Again),
                 Ok(Attempt::UnknownDatabase)
                 | Err(Failure {
                     kind: FailureKind::NoDatabase,
                     ..
-                }) if directory.is_needed() => return Ok(Tried::Again),
+                }) if directory.is_needed() => return Ok(TryOutcome::Again),
                 // An election has ended during the try. As a follower this node is ready, but may not know the database yet.
                 Err(failure)
                     if failure.kind == FailureKind::NoDatabase
                         && R::NEEDS_LEADER
                         && route.upstream().is_some() =>
                 {
-                    return Ok(Tried::Again);
+                    return Ok(TryOutcome::Again);
                 }
                 // The name was looked up in an old catalogue, by a voter that has since been elected and has caught up.
                 Err(failure)
@@ -54,17 +54,17 @@ impl<R: Routable> Search<'_, R> {
                         && !self.has_followed_name
                         && route
                             .database
-                            .is_some_and(|it| route.caller.names_another(it)) =>
+                            .is_some_and(|it| route.caller.is_name_reassigned(it)) =>
                 {
                     self.has_followed_name = true;
-                    return Ok(Tried::Again);
+                    return Ok(TryOutcome::Again);
                 }
                 // A database that was created a moment ago may not have reached this node.
                 Ok(Attempt::UnknownDatabase) if route.upstream().is_some() => Why::UnknownDatabase,
                 Ok(Attempt::UnknownDatabase) => {
                     let database = route.database.unwrap_or_default();
                     return match node.ready() {
-                        Err(not_ready) => Ok(Tried::Failed(not_ready)),
+                        Err(not_ready) => Ok(TryOutcome::Failed(not_ready)),
                         Ok(()) => Err(route.caller.missing(database, &self.options)),
                     };
                 }
@@ -74,7 +74,7 @@ impl<R: Routable> Search<'_, R> {
                     let may_wait =
                         !self.options.forwarded || retry == Some(ExtraRetry::EvenIfForwarded);
                     return match lost_lead && may_wait {
-                        true => Ok(Tried::Failed(failure)),
+                        true => Ok(TryOutcome::Failed(failure)),
                         false => Err(failure),
                     };
                 }
@@ -88,10 +88,10 @@ impl<R: Routable> Search<'_, R> {
             .forward(route, outgoing, &self.options)
             .await;
         match forwarded {
-            Ok(Forwarded::NotRun(outcome)) => Ok(Tried::NoLeader(outcome)),
+            Ok(Forwarded::NotRun(outcome)) => Ok(TryOutcome::NoLeader(outcome)),
             Ok(Forwarded::Answered(response)) => Ok(self.answered(response, waited)),
             Err(failure) if retry == Some(ExtraRetry::AnyForwardingFailure) => {
-                Ok(Tried::Failed(failure))
+                Ok(TryOutcome::Failed(failure))
             }
             Err(failure)
                 if retry == Some(ExtraRetry::HereIfElected)
@@ -101,7 +101,7 @@ impl<R: Routable> Search<'_, R> {
                     && self.options.request != self.id =>
             {
                 self.options.request = self.id;
-                Ok(Tried::Again)
+                Ok(TryOutcome::Again)
             }
             Err(failure) => Err(failure),
         }

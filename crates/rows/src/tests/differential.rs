@@ -10,7 +10,7 @@ use tidemark_protocol::layout::Layout;
 use tidemark_protocol::{PageNo, Value};
 
 use super::database::{Content, Database, Lines, differing, layout, seeds};
-use crate::sabotage::{Fault, PLANTED};
+use crate::sabotage::{Fault, INJECTED};
 use crate::testing::Generator;
 use crate::{Change, Decoder, Options, Pages, Row, Sink};
 
@@ -274,9 +274,9 @@ fn every_planted_fault_is_found() {
         Fault::HidesRenames,
         Fault::ShowsInternalTables,
     ] {
-        PLANTED.set(Some(fault));
+        INJECTED.set(Some(fault));
         plant(&format!("{fault:?}"), |_| ());
     }
-    PLANTED.set(None);
+    INJECTED.set(None);
     assert!(missed.is_empty(), "not found: {missed:?}");
 }

@@ -480,7 +480,7 @@ settings! {
 
     /// Largest SQL file to import [default: 5GiB]
     #[arg(long, env = "TIDEMARK_IMPORT_SIZE", value_name = "SIZE")]
-    import_size: Size => import_bytes: u64 = any_spool().import_bytes_max,
+    import_size: Size => import_bytes: u64 = default_spool().import_bytes_max,
         number in 1 << 10..=1 << 40;
 
     /// Disk space for imported and exported files [default: 16GiB]
@@ -489,7 +489,7 @@ settings! {
 
     /// How long these files and their links last [default: 1h]
     #[arg(long, env = "TIDEMARK_SPOOL_AGE", value_name = "TIME")]
-    spool_age: Period => spool_age: Duration = any_spool().age_max;
+    spool_age: Period => spool_age: Duration = default_spool().age_max;
 }
 
 /// Returns the environment variable of a renamed setting: `former` if only that one is set, otherwise `name`.
@@ -520,7 +520,7 @@ impl Settings {
 }
 
 /// Returns a spool configuration with a dummy path, for reading its default limits.
-fn any_spool() -> SpoolConfig {
+fn default_spool() -> SpoolConfig {
     SpoolConfig::new(DiskPath::system(""))
 }
 

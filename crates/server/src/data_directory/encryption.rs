@@ -11,10 +11,10 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 use tidemark_encryption::{
-    DataKey, EncryptedDisk, NodeKeys, PlainFiles, WrappedKey, copy_rights, find_encrypted_file,
+    DataKey, EncryptedDisk, NodeKeys, PlainFiles, WrappedKey, copy_permissions, find_encrypted_file,
 };
 use tidemark_host::data_directory::{ARCHIVE, IDENTITY, OWNER, SET_ASIDE};
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::Incarnation;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -53,7 +53,7 @@ impl NodeFile {
     /// Reads `node.toml`. Returns `None` if the directory has no such file.
     pub(crate) fn read(directory: &DiskPath) -> anyhow::Result<Option<Self>> {
         let path = directory.join(IDENTITY);
-        let text = if_there(path.read_to_string());
+        let text = if_exists(path.read_to_string());
         let text = text.with_context(|| format!("cannot read '{path}'"))?;
         let file = text.as_deref().map(Self::parse).transpose();
         file.with_context(|| format!("cannot understand '{path}'"))
@@ -92,7 +92,7 @@ impl NodeFile {
         let former = path.open().ok();
         let written = path.replace(text.as_bytes());
         let written =
-            written.and_then(|()| former.map_or(Ok(()), |it| copy_rights(&it, &path.open()?)));
+            written.and_then(|()| former.map_or(Ok(()), |it| copy_permissions(&it, &path.open()?)));
         written.with_context(|| format!("cannot write '{path}'"))
     }
 
@@ -189,11 +189,11 @@ impl Encryption {
             .with_context(|| format!("'{}' has lost its {IDENTITY}", self.plain))
     }
 
-    /// Encrypts the remaining plaintext files. Returns `false` if `goes_on` stopped it early. This call blocks.
+    /// Encrypts the remaining plaintext files. Returns `false` if `keep_going` stopped it early. This call blocks.
     pub(crate) fn complete(
         &self,
         own: Incarnation,
-        goes_on: impl FnMut() -> bool,
+        keep_going: impl FnMut() -> bool,
     ) -> anyhow::Result<bool> {
         let (mut file, directory) = (self.file()?, &self.plain);
         if file.record.is_some() && !file.is_partly_encrypted() {
@@ -212,7 +212,7 @@ impl Encryption {
             );
         }
         if !files
-            .encrypt(&self.encrypted, goes_on)
+            .encrypt(&self.encrypted, keep_going)
             .with_context(doing)?
         {
             info!("the data directory is partly encrypted, and the next start continues");
@@ -242,7 +242,7 @@ impl Encryption {
     /// Keeps the data key wrapped with the node's first key, and watches the key file at `path` for changes. A rotation that fails,
     /// as on a full disk, is retried.
     pub(crate) async fn follow(&self, path: Option<&Path>) -> Infallible {
-        let (tell, mut wanted) = watch::channel(Ok(self.keys.clone()));
+        let (sender, mut wanted) = watch::channel(Ok(self.keys.clone()));
         let read = async {
             // Watch only a regular file, because a pipe can be read only once.
             let Some(path) = path.filter(|it| self.plain.with_path(it).is_file()) else {
@@ -251,7 +251,7 @@ impl Encryption {
             tidemark_net::follow_files(&[path], Vec::new(), |content| {
                 let keys = node_keys::parse(&content[0]);
                 let keys = keys.map_err(|error| format!("'{}': {error}", path.display()));
-                tell.send_if_modified(|known| std::mem::replace(known, keys.clone()) != keys);
+                sender.send_if_modified(|known| std::mem::replace(known, keys.clone()) != keys);
             })
             .await
         };
@@ -403,8 +403,8 @@ mod tests {
         };
         let (first, mut is_first) = (unlock().unwrap().unwrap(), true);
         let own = Incarnation(1);
-        let goes_on = || std::mem::take(&mut is_first);
-        assert!(!first.complete(own, goes_on).unwrap());
+        let keep_going = || std::mem::take(&mut is_first);
+        assert!(!first.complete(own, keep_going).unwrap());
         let refused = unlock_folder(plain, Some(&keys()), "").unwrap_err();
         assert!(refused.to_string().contains("partly"), "{refused}");
         assert!(unlock().unwrap().unwrap().complete(own, || true).unwrap());

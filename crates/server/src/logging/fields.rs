@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use tidemark_protocol::terminal::steers_terminal;
+use tidemark_protocol::terminal::needs_escaping;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
@@ -15,7 +15,7 @@ impl<'w> FormatFields<'w> for EscapedFields {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         text.chars().try_for_each(|character| {
-            if steers_terminal(character) {
+            if needs_escaping(character) {
                 write!(out, "{}", character.escape_default())
             } else {
                 out.write_char(character)

@@ -8,6 +8,7 @@
 /// A line also covers the modules below its path. Where two modules were merged, either former path selects the lines of both.
 const MOVED: &str = "\
     cells::cluster                              cells::waits
+    cells::untold                               cells::outbox
     cli::handles                                server::file_handles
     cli::node                                   server::run
     cli::secrets                                server::secrets

@@ -30,7 +30,7 @@ pub(super) struct Buffer {
 }
 
 /// The result of looking up the entry after a position.
-pub(super) enum Found<'b> {
+pub(super) enum Lookup<'b> {
     Entry(&'b Arc<Entry>),
     /// The decoder has not passed the position yet.
     Nothing,
@@ -54,20 +54,20 @@ impl Buffer {
         }
     }
 
-    pub(super) fn after(&self, at: Position) -> Found<'_> {
+    pub(super) fn after(&self, at: Position) -> Lookup<'_> {
         match self
             .head
             .filter(|head| *head != at)
             .map(|head| at.age(&head))
         {
-            None | Some(Ordering::Greater) => return Found::Nothing,
-            Some(Ordering::Equal) => return Found::Lost,
+            None | Some(Ordering::Greater) => return Lookup::Nothing,
+            Some(Ordering::Equal) => return Lookup::Lost,
             Some(Ordering::Less) => {}
         }
         match self.entries.get(self.index_after(at)) {
-            Some(entry) if entry.header.base == at => Found::Entry(entry),
-            Some(entry) if at.reached(&entry.header.base) => Found::Lost,
-            Some(_) | None => Found::Gap,
+            Some(entry) if entry.header.base == at => Lookup::Entry(entry),
+            Some(entry) if at.reached(&entry.header.base) => Lookup::Lost,
+            Some(_) | None => Lookup::Gap,
         }
     }
 
@@ -85,8 +85,8 @@ impl Buffer {
     /// Lets a consumer with a table filter fill the gap after `at` for all tables, unless the last fill still runs or did not fit.
     pub(super) fn claim_fill(&self, at: Position) -> bool {
         let mut claimed = self.claimed.lock();
-        let is_free = claimed.is_none_or(|last| matches!(self.after(last), Found::Entry(_)));
-        let is_granted = is_free && matches!(self.after(at), Found::Gap);
+        let is_free = claimed.is_none_or(|last| matches!(self.after(last), Lookup::Entry(_)));
+        let is_granted = is_free && matches!(self.after(at), Lookup::Gap);
         if is_granted {
             *claimed = Some(at);
         }
@@ -133,8 +133,8 @@ impl Buffer {
     /// Moves the head without entries.
     pub(super) fn jump(&mut self, to: Position) {
         // Drop all entries unless `to` is at or after the head in the same epoch, because it may not descend from them.
-        let goes_on = |head: Position| head == to || (head.epoch == to.epoch && head.seq < to.seq);
-        if !self.head.is_some_and(goes_on) {
+        let follows = |head: Position| head == to || (head.epoch == to.epoch && head.seq < to.seq);
+        if !self.head.is_some_and(follows) {
             self.remove(|_| true);
         }
         self.head = Some(to);

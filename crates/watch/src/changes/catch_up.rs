@@ -12,8 +12,8 @@ use tidemark_rows::Pages;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use super::buffer::{Buffer, Found};
-use super::context::{Context, Job, Present, interrupted, unavailable};
+use super::buffer::{Buffer, Lookup};
+use super::context::{Context, CurrentView, Job, interrupted, unavailable};
 use super::decoder::Decoders;
 use super::encoder::{self, Encoder};
 use super::entry::{Entry, Header};
@@ -25,14 +25,14 @@ use super::selection::Selection;
 /// A replay ends after its consumer has read nothing for this many `replay_idle` periods, even if no other stream waits.
 const IDLE_PERIODS_MAX: usize = 30;
 /// A busy replay keeps its permit for at least this multiple of its startup time, because yielding means starting again.
-const TURN_PER_BEGINNING: u32 = 4;
+const TIME_SLICE_FACTOR: u32 = 4;
 
 /// A batch of consecutive entries, or the error that ended the catch-up.
-type Made = Result<Vec<Arc<Entry>>, Failure>;
+type Batch = Result<Vec<Arc<Entry>>, Failure>;
 
 /// The consumer's handle to a catch-up task. Dropping it cancels the task.
 pub(super) struct CatchUp {
-    made: mpsc::Receiver<Made>,
+    batches: mpsc::Receiver<Batch>,
     has_delivered: bool,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct CatchUp {
 pub(super) struct Producer {
     context: Arc<Context>,
     selection: Arc<Selection>,
-    made: mpsc::Sender<Made>,
+    batches: mpsc::Sender<Batch>,
 }
 
 impl CatchUp {
@@ -52,11 +52,11 @@ impl CatchUp {
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        let (sender, made) = mpsc::channel(1);
+        let (sender, batches) = mpsc::channel(1);
         let work = work(Producer {
             context: Arc::clone(context),
             selection: Arc::clone(selection),
-            made: sender.clone(),
+            batches: sender.clone(),
         });
         tokio::spawn(async move {
             let outcome = tokio::select! {
@@ -70,38 +70,38 @@ impl CatchUp {
             }
         });
         Self {
-            made,
+            batches,
             has_delivered: false,
         }
     }
 
     /// Returns the next batch, or `None` when the task has finished and the consumer must look up its next entry. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Option<Made> {
-        let Some(made) = self.made.recv().await else {
+    pub(super) async fn next(&mut self) -> Option<Batch> {
+        let Some(batches) = self.batches.recv().await else {
             return (!self.has_delivered).then(|| Err(interrupted()));
         };
         self.has_delivered = true;
-        Some(made)
+        Some(batches)
     }
 }
 
 impl Producer {
     pub(super) async fn present_snapshot(
         self,
-        present: Present,
-        _turn: Permit,
+        present: CurrentView,
+        _permit: Permit,
     ) -> Result<(), Failure> {
         let selection = Arc::clone(&self.selection);
         self.make_one(move |job| {
             // The braces move all of `present` into the closure, not only its view, so that the database stays open.
-            let Present { view, .. } = &{ present };
+            let CurrentView { view, .. } = &{ present };
             snapshot(job, &selection, view.position(), &pages::of_view(job, view))
         })
         .await
     }
 
     pub(super) async fn past_snapshot(self, at: Position) -> Result<(), Failure> {
-        let (past, _turn) = self.past(at, self.context.config.wait_max).await?;
+        let (past, _permit) = self.past(at, self.context.config.wait_max).await?;
         self.context.metrics.replays.inc();
         let state = past.state(self.selection.database, at).await?;
         let selection = Arc::clone(&self.selection);
@@ -111,7 +111,7 @@ impl Producer {
 
     /// Produces the net change between two states. With `guesses_renames` it detects renames as 0.2.0 did.
     pub(super) async fn net(self, header: Header, guesses_renames: bool) -> Result<(), Failure> {
-        let (past, _turn) = self.past(header.base, self.context.config.wait_max).await?;
+        let (past, _permit) = self.past(header.base, self.context.config.wait_max).await?;
         self.context.metrics.replays.inc();
         let old = past.state(self.selection.database, header.base).await?;
         let new = past.state(self.selection.database, header.next).await?;
@@ -139,8 +139,8 @@ impl Producer {
         wait_max: Duration,
     ) -> Result<(), Failure> {
         let (context, selection) = (&self.context, &self.selection);
-        let (past, _turn) = self.past(from, wait_max).await?;
-        if matches!(buffer.borrow().after(from), Found::Entry(it) if selection.can_share(it)) {
+        let (past, _permit) = self.past(from, wait_max).await?;
+        if matches!(buffer.borrow().after(from), Lookup::Entry(it) if selection.can_share(it)) {
             // Another replay has filled the gap meanwhile.
             self.deliver(Vec::new());
             return Ok(());
@@ -149,21 +149,21 @@ impl Producer {
         // If other streams are waiting, decode all tables despite the consumer's filter, so that they can share the entries.
         let has_all = selection.request.tables.is_none();
         let is_for_others =
-            !has_all && context.replays.is_awaited() && buffer.borrow().claim_fill(from);
-        let (began, mut turn_ends) = (Instant::now(), None);
+            !has_all && context.replays.has_waiters() && buffer.borrow().claim_fill(from);
+        let (began, mut slice_ends) = (Instant::now(), None);
         let replay = Replay::begin(past, selection.database, from, &context.config.folder).await?;
-        let mut replaying = Replaying {
+        let mut replaying = ReplayState {
             replay,
             encoder: None,
             is_for_others,
             selection: Arc::clone(selection),
         };
-        while let Some(room) = self.room().await {
+        while let Some(send_slot) = self.send_slot().await {
             let at = replaying.replay.position();
-            let is_buffered = !matches!(buffer.borrow().after(at), Found::Gap);
-            let gives_way =
-                turn_ends.is_some_and(|end| Instant::now() >= end) && context.replays.is_awaited();
-            if replaying.is_at_end() || (at != from && (is_buffered || gives_way)) {
+            let is_buffered = !matches!(buffer.borrow().after(at), Lookup::Gap);
+            let must_yield = slice_ends.is_some_and(|end| Instant::now() >= end)
+                && context.replays.has_waiters();
+            if replaying.is_at_end() || (at != from && (is_buffered || must_yield)) {
                 break;
             }
             if !replaying.replay.load().await? {
@@ -173,20 +173,20 @@ impl Producer {
                 )));
             }
             let gap_end = buffer.borrow().gap_end(at);
-            let turn = move |job: &Job| {
+            let next_batch = move |job: &Job| {
                 let mut entries = Vec::new();
-                let outcome = replaying.turn(job, gap_end, &mut entries);
+                let outcome = replaying.next_batch(job, gap_end, &mut entries);
                 Ok((entries, outcome.map(|()| replaying)))
             };
             let (mut entries, outcome) = context
-                .run(turn)
+                .run(next_batch)
                 .await
                 .unwrap_or_else(|failure| (Vec::new(), Err(failure)));
             let length = context
                 .config
                 .replay_turn
-                .max(began.elapsed() * TURN_PER_BEGINNING);
-            turn_ends.get_or_insert(began + length);
+                .max(began.elapsed() * TIME_SLICE_FACTOR);
+            slice_ends.get_or_insert(began + length);
             if has_all || is_for_others {
                 Decoders::fill(context, selection, &buffer, &entries);
             }
@@ -195,7 +195,7 @@ impl Producer {
                 .position(|it| is_for_others && !selection.can_share(it));
             entries.truncate(unfit.unwrap_or(usize::MAX));
             // Send the entries before checking for an error, so that the consumer gets everything up to it.
-            room.send(Ok(entries));
+            send_slot.send(Ok(entries));
             if unfit.is_some() || (is_for_others && outcome.is_err()) {
                 // The consumer retries with a replay of only its own tables.
                 break;
@@ -231,15 +231,15 @@ impl Producer {
     /// Sends the task's only batch to the consumer.
     fn deliver(&self, entries: Vec<Arc<Entry>>) {
         // The channel is empty, so this fails only if the consumer has gone.
-        let _ = self.made.try_send(Ok(entries));
+        let _ = self.batches.try_send(Ok(entries));
     }
 
     /// Waits for capacity in the channel to the consumer. Returns `None` if the replay must stop and release its permit.
-    async fn room(&self) -> Option<mpsc::Permit<'_, Made>> {
+    async fn send_slot(&self) -> Option<mpsc::Permit<'_, Batch>> {
         for _ in 0..IDLE_PERIODS_MAX {
-            match timeout(self.context.config.replay_idle, self.made.reserve()).await {
-                Ok(room) => return room.ok(),
-                Err(_) if self.context.replays.is_awaited() => break,
+            match timeout(self.context.config.replay_idle, self.batches.reserve()).await {
+                Ok(send_slot) => return send_slot.ok(),
+                Err(_) if self.context.replays.has_waiters() => break,
                 Err(_) => {}
             }
         }
@@ -247,7 +247,7 @@ impl Producer {
     }
 }
 
-struct Replaying {
+struct ReplayState {
     replay: Replay,
     /// Created with the first batch.
     encoder: Option<Encoder>,
@@ -256,9 +256,9 @@ struct Replaying {
     selection: Arc<Selection>,
 }
 
-impl Replaying {
+impl ReplayState {
     /// Decodes about `part_bytes` of entries, none beyond `gap_end`, and then calls `Replay::release`.
-    fn turn(
+    fn next_batch(
         &mut self,
         job: &Job,
         gap_end: Option<Position>,

@@ -13,14 +13,14 @@ use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Position};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::buffer::{Buffer, Found};
+use super::buffer::{Buffer, Lookup};
 use super::catch_up::{CatchUp, Producer};
 use super::context::{Context, Stop, interrupted};
 use super::entry::{Entry, Header};
-use super::selection::{Reading, Selection, heartbeat, late_heartbeat, lost, with_stale};
+use super::selection::{EntryReader, Selection, heartbeat, late_heartbeat, lost, with_stale};
 
 /// How long an established stream waits for a replay permit. A new stream is refused much sooner.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(600);
+const PERMIT_WAIT_MAX: Duration = Duration::from_secs(600);
 
 pub(super) struct Consumer {
     context: Arc<Context>,
@@ -29,17 +29,17 @@ pub(super) struct Consumer {
     /// The client has all selected changes up to here. Its bookmark is verified.
     cursor: Cursor,
     /// The entry that follows the cursor's bookmark.
-    reading: Option<Reading>,
+    reading: Option<EntryReader>,
     /// The next entries, from `catch_up`.
-    made: VecDeque<Arc<Entry>>,
+    fetched: VecDeque<Arc<Entry>>,
     catch_up: Option<CatchUp>,
     /// Whether the stream's starting cursor has yet to be sent to the client.
-    owes_beginning: bool,
+    must_send_start: bool,
     /// Whether the client was sent [`Item::Stale`], and nothing from a current copy since.
-    told_stale: bool,
+    sent_stale: bool,
     heartbeat_at: Instant,
     /// How long the next replay may wait for a permit.
-    turn_wait: Duration,
+    permit_wait: Duration,
     _counted: Reservation,
 }
 
@@ -56,13 +56,13 @@ impl Consumer {
             let until = until.filter(|until| !self.cursor.has_reached(until));
             forward_or_fail(&self.context, self.selection.database, failure, until)
         })?;
-        self.owes_beginning = false;
-        self.turn_wait = TURN_WAIT_MAX;
+        self.must_send_start = false;
+        self.permit_wait = PERMIT_WAIT_MAX;
         let stale = self.buffer.borrow().stale;
         if let (Item::Changes { json, .. }, Some(reason)) = (&mut item, stale) {
             *json = with_stale(json, reason).into();
         } else {
-            self.told_stale = matches!(item, Item::Stale(_));
+            self.sent_stale = matches!(item, Item::Stale(_));
         }
         self.heartbeat_at = self.context.heartbeats.next();
         Ok(item)
@@ -84,7 +84,7 @@ impl Consumer {
             }
             let is_due = || Instant::now() >= self.heartbeat_at;
             let is_waiting = self.reading.is_none() && self.catch_up.is_some();
-            if self.owes_beginning && (!is_waiting || is_due()) {
+            if self.must_send_start && (!is_waiting || is_due()) {
                 return Ok(self.heartbeat(is_waiting));
             }
             if is_at_end {
@@ -100,7 +100,7 @@ impl Consumer {
                 has_skipped = true;
             }
             let is_idle = !has_skipped && !is_waiting;
-            if is_due() || (is_idle && stale.is_some() != self.told_stale) {
+            if is_due() || (is_idle && stale.is_some() != self.sent_stale) {
                 let stale = stale.map(|why| Item::Stale(why.to_owned()));
                 let is_late = is_waiting || applied.is_some_and(|it| !self.position().reached(&it));
                 return Ok(stale.unwrap_or_else(|| self.heartbeat(is_late)));
@@ -125,8 +125,8 @@ impl Consumer {
     }
 
     /// Returns the entry that follows the cursor if it is ready. Otherwise it starts a catch-up, if one is needed.
-    fn find(&mut self) -> Result<Option<Reading>, Failure> {
-        let entry = match self.made.pop_front() {
+    fn find(&mut self) -> Result<Option<EntryReader>, Failure> {
+        let entry = match self.fetched.pop_front() {
             Some(entry) => Some(entry),
             None if self.catch_up.is_some() => None,
             None => self.look_up()?,
@@ -145,7 +145,7 @@ impl Consumer {
         if self.selection.counts_guessed_renames(&entry, self.cursor) {
             let work = |task: Producer| task.net(entry.header, true);
             self.catch_up = Some(CatchUp::spawn(&self.context, &self.selection, work));
-            self.made.clear();
+            self.fetched.clear();
             return Ok(None);
         }
         self.selection.begin(entry, self.cursor).map(Some)
@@ -162,21 +162,21 @@ impl Consumer {
             CatchUp::spawn(context, selection, |task| task.net(header, false))
         } else {
             match buffer.borrow().after(at) {
-                Found::Entry(entry) if selection.can_share(entry) => {
+                Lookup::Entry(entry) if selection.can_share(entry) => {
                     return Ok(Some(Arc::clone(entry)));
                 }
-                Found::Nothing => return Ok(None),
-                Found::Lost => return Err(lost(self.cursor)),
-                Found::Entry(_) | Found::Gap => {}
+                Lookup::Nothing => return Ok(None),
+                Lookup::Lost => return Err(lost(self.cursor)),
+                Lookup::Entry(_) | Lookup::Gap => {}
             }
             CatchUp::spawn(context, selection, |task| {
-                task.replay(at, buffer.clone(), self.turn_wait)
+                task.replay(at, buffer.clone(), self.permit_wait)
             })
         });
         Ok(None)
     }
 
-    async fn send(&mut self, mut reading: Reading) -> Result<Item, Failure> {
+    async fn send(&mut self, mut reading: EntryReader) -> Result<Item, Failure> {
         let (cursor, count, json) = if reading.entry.is_spooled() {
             let (selection, reading) = (Arc::clone(&self.selection), reading.clone());
             // Boxed, to keep the future of an idle consumer small.
@@ -200,7 +200,7 @@ impl Consumer {
 
     /// Waits for the catch-up, the buffer or the next heartbeat.
     async fn wait(&mut self) -> Result<(), Failure> {
-        let made = async {
+        let fetched = async {
             match &mut self.catch_up {
                 Some(catch_up) => catch_up.next().await,
                 None => pending().await,
@@ -208,9 +208,9 @@ impl Consumer {
         };
         tokio::select! {
             biased;
-            made = made => match made {
-                Some(entries) => self.made = entries?.into(),
-                None => (self.catch_up, self.made) = Default::default(),
+            fetched = fetched => match fetched {
+                Some(entries) => self.fetched = entries?.into(),
+                None => (self.catch_up, self.fetched) = Default::default(),
             },
             changed = self.buffer.changed() => changed.map_err(|_| interrupted())?,
             () = sleep_until(self.heartbeat_at) => {}

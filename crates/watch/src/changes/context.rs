@@ -37,8 +37,8 @@ pub(super) struct Context {
     pub(super) statement_bytes: Pool,
     /// The memory pool for messages that contain long rows.
     pub(super) answer_bytes: Pool,
-    pub(super) replays: Turns,
-    pub(super) snapshots: Turns,
+    pub(super) replays: Limiter,
+    pub(super) snapshots: Limiter,
     pub(super) heartbeats: Heartbeats,
     pub(super) clock: Arc<dyn Clock>,
     threads: Arc<dyn Threads>,
@@ -61,12 +61,12 @@ impl Context {
             table_bytes: budget.change_table_bytes.clone(),
             statement_bytes: budget.statement_bytes.clone(),
             answer_bytes: budget.answer_bytes.clone(),
-            replays: Turns::new(
+            replays: Limiter::new(
                 "read the history",
                 &budget.change_replays,
                 &metrics.waiting_replays,
             ),
-            snapshots: Turns::new(
+            snapshots: Limiter::new(
                 "take a snapshot",
                 &budget.change_snapshots,
                 &metrics.waiting_snapshots,
@@ -134,12 +134,12 @@ impl Job {
 }
 
 /// A view of the local copy's current state, with the handle that keeps the copy open. The view is dropped first.
-pub(super) struct Present {
+pub(super) struct CurrentView {
     pub(super) view: View,
     _copy: OpenCopy,
 }
 
-impl Present {
+impl CurrentView {
     /// Takes a view of the copy. This blocks, so it belongs on a SQL thread.
     pub(super) fn of(copy: OpenCopy) -> Result<Self, Failure> {
         let view = copy
@@ -150,13 +150,13 @@ impl Present {
 }
 
 /// Limits how many streams do something costly at once.
-pub(super) struct Turns {
+pub(super) struct Limiter {
     what: &'static str,
     pool: WaitingPool,
     waiting: Pool,
 }
 
-impl Turns {
+impl Limiter {
     fn new(what: &'static str, pool: &WaitingPool, waiting: &Pool) -> Self {
         Self {
             what,
@@ -167,8 +167,8 @@ impl Turns {
 
     pub(super) async fn take(&self, wait_max: Duration) -> Result<Permit, Failure> {
         let _waiting = self.waiting.reserve_anyway(Holder::NODE, 1);
-        let turn = timeout(wait_max, self.pool.reserve(1)).await;
-        turn.map_err(|_late| {
+        let permit = timeout(wait_max, self.pool.reserve(1)).await;
+        permit.map_err(|_late| {
             let (what, count) = (self.what, self.pool.size());
             overloaded(format!(
                 "only {count} streams may {what} at once on this node: try again"
@@ -176,7 +176,7 @@ impl Turns {
         })
     }
 
-    pub(super) fn is_awaited(&self) -> bool {
+    pub(super) fn has_waiters(&self) -> bool {
         self.waiting.used() > 0
     }
 }

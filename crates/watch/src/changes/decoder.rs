@@ -19,12 +19,12 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 use super::buffer::Buffer;
-use super::context::{Context, Job, Present, interrupted};
+use super::context::{Context, CurrentView, Job, interrupted};
 use super::encoder::Encoder;
 use super::entry::{Entry, Header};
 use super::inbox::Inbox;
 use super::layouts::CountedLayouts;
-use super::pages::{self, Rewound};
+use super::pages::{self, RewoundView};
 use super::past::differing_pages;
 use super::selection::Selection;
 use crate::{CopyInfo, OpenCopy};
@@ -39,9 +39,9 @@ const SPOOLED_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The running decoders of a node, by local id and format.
 #[derive(Default)]
-pub(super) struct Decoders(Mutex<BTreeMap<(LocalId, Format), Running>>);
+pub(super) struct Decoders(Mutex<BTreeMap<(LocalId, Format), DecoderHandle>>);
 
-struct Running {
+struct DecoderHandle {
     buffer: watch::Sender<Buffer>,
     /// The decoder last had a consumer at this time.
     used: Instant,
@@ -69,7 +69,7 @@ impl Decoders {
                 buffer: buffer.clone(),
             });
             let task = tokio::spawn(decoder.run()).abort_handle();
-            Running {
+            DecoderHandle {
                 buffer,
                 used: Instant::now(),
                 task,
@@ -116,9 +116,9 @@ struct Decoder {
 }
 
 /// A guard that notifies the consumers when a decoder exits, even if it was aborted or panicked.
-struct Ending<'d>(&'d Decoder, Failure);
+struct ExitGuard<'d>(&'d Decoder, Failure);
 
-impl Drop for Ending<'_> {
+impl Drop for ExitGuard<'_> {
     fn drop(&mut self) {
         let Self(decoder, failure) = self;
         let mut all = decoder.context.decoders.0.lock();
@@ -145,10 +145,10 @@ impl Decoder {
             .metrics
             .decoders
             .reserve_anyway(Holder::NODE, 1);
-        let mut ending = Ending(&self, interrupted());
+        let mut guard = ExitGuard(&self, interrupted());
         let listeners = self.context.copies.listeners();
         let _listening = listeners.listen(self.local_id, Arc::clone(&self.inbox) as _);
-        ending.1 = tokio::select! {
+        guard.1 = tokio::select! {
             biased;
             failure = self.poll() => failure,
             failure = self.follow() => failure,
@@ -163,7 +163,7 @@ impl Decoder {
         loop {
             sleep(config.poll).await;
             let applied_before = applied.take();
-            if self.retires() {
+            if self.retire_if_unused() {
                 return interrupted();
             }
             // Look the copy up only while there are consumers, so that a replica can evict an unused on-demand copy.
@@ -206,7 +206,7 @@ impl Decoder {
     }
 
     /// Unregisters the decoder if it is unused, and returns whether it must exit. The lock keeps new consumers out meanwhile.
-    fn retires(&self) -> bool {
+    fn retire_if_unused(&self) -> bool {
         let mut all = self.context.decoders.0.lock();
         let Some(running) = all.get_mut(&self.key()) else {
             return true;
@@ -216,8 +216,8 @@ impl Decoder {
             return false;
         }
         let (tables, config) = (&self.context.table_bytes, &self.context.config);
-        let is_in_the_way = tables.used() > tables.size() / 2;
-        let linger = if is_in_the_way {
+        let is_low_on_memory = tables.used() > tables.size() / 2;
+        let linger = if is_low_on_memory {
             config.poll
         } else {
             config.linger
@@ -241,9 +241,9 @@ impl Decoder {
                     // If the head has moved, only one transaction failed to decode, which affects only the consumers that need it.
                     let is_unreadable = is_first && self.buffer.borrow().head == head;
                     // Do not retry on `Overloaded`: rereading all tables would not help a node that lacks the memory for them.
-                    let may_pass =
+                    let may_retry =
                         failure.kind.retryable() && failure.kind != FailureKind::Overloaded;
-                    if is_unreadable && (deadline.has_passed() || !may_pass) {
+                    if is_unreadable && (deadline.has_passed() || !may_retry) {
                         tracing::info!(db = %self.database, %failure, "a decoder of changes ends");
                         return failure;
                     }
@@ -272,7 +272,7 @@ impl Decoder {
         let this = Arc::clone(self);
         let work = move |job: &Job| {
             if let Some(mut encoder) = encoder {
-                let present = Present::of(copy.clone())?;
+                let present = CurrentView::of(copy.clone())?;
                 if let Some(batches) = this.inbox.take(this.head(), present.view.position()) {
                     this.decode(job, &mut encoder, &present.view, &batches)?;
                     return Ok(encoder);
@@ -286,12 +286,12 @@ impl Decoder {
     /// Reads the tables of the present state, and moves the head there.
     fn begin(&self, job: &Job, copy: &OpenCopy) -> Result<Encoder, Failure> {
         copy.wait_for_apply();
-        let mut old = Present::of(copy.clone())?;
+        let mut old = CurrentView::of(copy.clone())?;
         let layouts = CountedLayouts::new(&self.context, self.database);
         let mut encoder =
             Encoder::open(layouts, &pages::of_view(job, &old.view), self.format, None)?;
         loop {
-            let new = Present::of(copy.clone())?;
+            let new = CurrentView::of(copy.clone())?;
             let from = old.view.position();
             if let Some(batches) = self.inbox.take(from, new.view.position()) {
                 drop(old);
@@ -325,8 +325,8 @@ impl Decoder {
         batches: &[Arc<Batch>],
     ) -> Result<(), Failure> {
         let context = &*self.context;
-        let mut state = Rewound::new(job, view, batches);
-        let mut untold_bytes = 0;
+        let mut state = RewoundView::new(job, view, batches);
+        let mut pending_bytes = 0;
         for transaction in batches.iter().flat_map(|batch| batch.transactions()) {
             let record = transaction.header();
             let header = Header {
@@ -344,12 +344,12 @@ impl Decoder {
             state.apply(&written, record.pages_after);
             context.metrics.decoded.inc();
             // Wake the consumers after every `part_bytes`, or a long round would evict its own entries before they are read.
-            untold_bytes += entry.bytes;
-            let tells = untold_bytes >= context.config.part_bytes;
-            untold_bytes %= context.config.part_bytes;
+            pending_bytes += entry.bytes;
+            let notifies = pending_bytes >= context.config.part_bytes;
+            pending_bytes %= context.config.part_bytes;
             self.buffer.send_if_modified(|buffer| {
                 buffer.push(entry, context);
-                tells
+                notifies
             });
         }
         Ok(())

@@ -12,7 +12,7 @@ use tidemark_rows::{Decoder, Layouts};
 use super::context::{Context, overloaded};
 
 /// The error message for a table layout that exceeds the memory budget.
-const NO_ROOM: &str =
+const NO_MEMORY: &str =
     "this node has no memory for the definitions of so many tables: try again, or another node";
 /// The memory of a column without its name and type, including the allocator's rounding.
 const COLUMN_BYTES: usize = size_of::<Column>() + 48;
@@ -52,7 +52,7 @@ impl Layouts for CountedLayouts {
         self.has_grown.store(true, Relaxed);
         let fits = self.memory.lock().try_grow(bytes(sql, layout));
         fits.then_some(())
-            .ok_or_else(|| overloaded(NO_ROOM.to_owned()))
+            .ok_or_else(|| overloaded(NO_MEMORY.to_owned()))
     }
 }
 

@@ -13,7 +13,7 @@ use tidemark_rows::Pages;
 use super::context::Job;
 use super::long_rows;
 
-/// The most pages that [`Rewound`] caches. Most transactions pass through the same few interior pages.
+/// The most pages that [`RewoundView`] caches. Most transactions pass through the same few interior pages.
 const CACHED_PAGES_MAX: usize = 128;
 
 type Page = [u8; PAGE_SIZE];
@@ -65,7 +65,7 @@ pub(super) fn of_past(job: &Job, past: &dyn Pages) -> impl Pages {
 }
 
 /// A view rolled back to before the batches that led to it. Their transactions are then applied again, one at a time.
-pub(super) struct Rewound<'a> {
+pub(super) struct RewoundView<'a> {
     job: &'a Job,
     view: &'a View,
     page_count: u32,
@@ -80,7 +80,7 @@ enum Version<'a> {
     Written(&'a Page),
 }
 
-impl<'a> Rewound<'a> {
+impl<'a> RewoundView<'a> {
     pub(super) fn new(job: &'a Job, view: &'a View, batches: &'a [Arc<Batch>]) -> Self {
         let mut overlay = BTreeMap::new();
         for batch in batches {

@@ -42,12 +42,12 @@ pub trait Past: Debug + Send + Sync + 'static {
     ) -> Result<Box<dyn PastState>, Failure>;
 
     /// Returns what follows a state that [`Past::state`] would accept.
-    async fn following(&self, database: DatabaseId, at: Position) -> Result<Following, Failure>;
+    async fn following(&self, database: DatabaseId, at: Position) -> Result<HistoryStep, Failure>;
 }
 
 /// The next step in the history after a given state.
 #[derive(Debug)]
-pub enum Following {
+pub enum HistoryStep {
     /// The state is the newest that this voter has applied.
     Nothing,
     /// One or more transactions follow.

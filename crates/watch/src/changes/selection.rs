@@ -31,7 +31,7 @@ pub(super) struct Selection {
 
 /// A consumer's progress through an entry. The counts include only changes of the selected tables.
 #[derive(Clone)]
-pub(super) struct Reading {
+pub(super) struct EntryReader {
     pub(super) entry: Arc<Entry>,
     pub(super) total: usize,
     pub(super) sent: usize,
@@ -67,7 +67,7 @@ impl Selection {
     }
 
     /// Begins to read the entry that follows a cursor.
-    pub(super) fn begin(&self, entry: Arc<Entry>, cursor: Cursor) -> Result<Reading, Failure> {
+    pub(super) fn begin(&self, entry: Arc<Entry>, cursor: Cursor) -> Result<EntryReader, Failure> {
         let total = self.runs(&entry).map(|run| run.count).sum();
         let mut sent = 0;
         if let Some(inside) = cursor.inside {
@@ -82,7 +82,7 @@ impl Selection {
             );
             return Err(Failure::bad_request(text));
         }
-        Ok(Reading { entry, total, sent })
+        Ok(EntryReader { entry, total, sent })
     }
 
     /// Returns a cursor inside an entry, after its first `count` changes.
@@ -101,10 +101,10 @@ impl Selection {
     /// Returns the next message: its cursor, its number of changes, and its JSON.
     pub(super) fn part(
         &self,
-        reading: &Reading,
+        reading: &EntryReader,
         memory: &Pool,
     ) -> Result<(Cursor, usize, Bytes), Failure> {
-        let Reading { entry, total, sent } = reading;
+        let EntryReader { entry, total, sent } = reading;
         let header = &entry.header;
         let (lines, bytes) = self.next_lines(reading)?;
         let (count, state_check) = (lines.len(), self.state_check(entry));
@@ -148,7 +148,7 @@ impl Selection {
 
     /// Returns the changes of the next message, and a bound of its size. They depend only on the first of them and on the size
     /// that is allowed, so a consumer that resumes gets the same message again.
-    fn next_lines<'e>(&self, reading: &'e Reading) -> Result<(Vec<&'e [u8]>, usize), Failure> {
+    fn next_lines<'e>(&self, reading: &'e EntryReader) -> Result<(Vec<&'e [u8]>, usize), Failure> {
         let added_bytes = match self.request.format {
             Format::Tidemark => ",".len(),
             Format::Debezium => ENVELOPE_BYTES + self.name.len(),

@@ -16,7 +16,9 @@ use tidemark_checker::Mirror;
 use tidemark_engine::Stamp;
 use tidemark_host::Threads;
 use tidemark_host::budget::Sizes;
-use tidemark_protocol::changes::{ChangeSource as _, ChangeStream, Cursor, Forward, Item, Opened};
+use tidemark_protocol::changes::{
+    ChangeSource as _, ChangeStream, Cursor, Forward, Item, OpenOutcome,
+};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::render::{Renderer, RowShape, ServedBy};
 use tidemark_protocol::{Bookmark, Failure, FailureKind, Position, RequestId, Seq};
@@ -189,7 +191,7 @@ impl Fixture {
 }
 
 impl Server {
-    async fn try_open(&self, request: Json) -> Result<Opened, Failure> {
+    async fn try_open(&self, request: Json) -> Result<OpenOutcome, Failure> {
         self.changes
             .open(self.node.id, serde_json::from_value(request).unwrap())
             .await
@@ -197,7 +199,7 @@ impl Server {
 
     async fn open(&self, request: Json) -> Client {
         match self.try_open(request).await {
-            Ok(Opened::Stream(stream)) => Client(stream),
+            Ok(OpenOutcome::Stream(stream)) => Client(stream),
             other => panic!("{other:?}"),
         }
     }
@@ -208,7 +210,7 @@ impl Server {
 
     async fn forward(&self, request: Json) -> Option<Bookmark> {
         match self.try_open(request).await {
-            Ok(Opened::Forward(Forward { until })) => until,
+            Ok(OpenOutcome::Forward(Forward { until })) => until,
             other => panic!("{other:?}"),
         }
     }

@@ -7,20 +7,20 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_engine::{Batch, Listener, Listening};
+use tidemark_engine::{Batch, Listener, ListenerGuard};
 use tidemark_protocol::{Bookmark, BookmarkKey, DatabaseId, LocalId, Position, Why};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::read::Runs;
 use super::table::Table;
-use super::{Shared, round, written};
+use super::{Shared, invalidation, round};
 use crate::{CopyInfo, OpenCopy};
 
 /// The initial backoff after a round that could not read the local copy. It doubles, up to `check_every`.
 const RETRY_MIN: Duration = Duration::from_millis(10);
 /// How many times per `cached_idle_max` the table is scanned for results to evict.
-const TIDIES: u32 = 12;
+const EVICTION_SCANS: u32 = 12;
 pub(super) const UNREADABLE: &str = "this node cannot read its copy of the database now";
 
 pub(super) struct WatchedDatabase {
@@ -123,7 +123,7 @@ impl WatchedDatabase {
     }
 
     /// Starts a round although no query may be due, to find out what state the copy is in.
-    pub(super) fn ask_for_view(&self) {
+    pub(super) fn force_round(&self) {
         self.needs_view.store(true, Ordering::SeqCst);
         self.work.notify_one();
     }
@@ -136,9 +136,9 @@ impl WatchedDatabase {
         };
         if copy
             .position
-            .is_none_or(|at| !self.table.lock().has_heard_of(at))
+            .is_none_or(|at| !self.table.lock().is_notified_of(at))
         {
-            self.ask_for_view();
+            self.force_round();
         }
         self.work.notify_one();
         if !self.is_unreadable.load(Ordering::SeqCst) {
@@ -189,7 +189,7 @@ struct TableListener(Weak<WatchedDatabase>);
 impl Listener for TableListener {
     fn applying(&self, batch: &Arc<Batch>) {
         if let Some(database) = self.0.upgrade() {
-            let pages = written::pages(batch);
+            let pages = invalidation::pages(batch);
             database
                 .table
                 .lock()
@@ -216,7 +216,7 @@ impl Listener for TableListener {
 /// The background task of a watched database. Dropping it notifies the sockets, however the task exits.
 struct Task {
     database: Arc<WatchedDatabase>,
-    _listening: Listening,
+    _listening: ListenerGuard,
 }
 
 impl Task {
@@ -233,7 +233,7 @@ impl Task {
     async fn check_until_unused(&self) {
         let database = &self.database;
         let config = &database.shared.config;
-        let tidy_every = config.cached_idle_max / TIDIES;
+        let tidy_every = config.cached_idle_max / EVICTION_SCANS;
         let mut tidied = Instant::now();
         loop {
             // Check only while there are subscribers: a check keeps an on-demand copy from eviction, which cached results must not do.
@@ -247,7 +247,7 @@ impl Task {
                 continue;
             }
             tidied = Instant::now();
-            database.table.lock().tidy(tidied);
+            database.table.lock().evict_idle(tidied);
             if database.table.lock().is_empty() {
                 // Requests clone the `Arc` under this lock. A count of 2 means that only the map and this task hold it.
                 let mut databases = database.shared.databases.write();

@@ -68,7 +68,7 @@ impl Metrics {
     }
 
     /// Fails unless the node's budget allows this database `queries` more live queries and `bytes` more memory.
-    pub(super) fn check_room(
+    pub(super) fn check_budget(
         &self,
         database: LocalId,
         queries: usize,
@@ -96,11 +96,11 @@ pub(super) struct Usage {
 }
 
 /// One query's reservations in the count pool and the memory pool.
-pub(super) type Counted = [Reservation; 2];
+pub(super) type Reservations = [Reservation; 2];
 
 impl Usage {
     /// Reserves `queries` and `bytes`, even beyond the limits, until the result is dropped.
-    pub(super) fn add(&self, database: LocalId, queries: usize, bytes: usize) -> Counted {
+    pub(super) fn add(&self, database: LocalId, queries: usize, bytes: usize) -> Reservations {
         let holder = Holder::of(database);
         [
             self.queries.reserve_anyway(holder, queries),

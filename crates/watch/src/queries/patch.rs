@@ -24,7 +24,7 @@ impl Patch {
         let mut splices = Vec::new();
         let (mut old_at, mut at) = (0, 0);
         let end = (old_rows.len(), rows.len());
-        for (old_index, index) in kept(&old_rows, &rows).into_iter().chain([end]) {
+        for (old_index, index) in common_rows(&old_rows, &rows).into_iter().chain([end]) {
             if (old_index, index) != (old_at, at) {
                 let (delete, insert) = (old_index - old_at, rows[at..index].to_vec());
                 splices.push(Splice { at, delete, insert });
@@ -50,7 +50,7 @@ fn parse(body: &Body) -> Option<(&str, Vec<&RawValue>)> {
 /// Pairs equal rows, and returns the old and new indexes of the most pairs that keep their order.
 ///
 /// This is a longest increasing subsequence, so it takes n log n steps however much has changed.
-fn kept(old: &[&RawValue], new: &[&RawValue]) -> Vec<(usize, usize)> {
+fn common_rows(old: &[&RawValue], new: &[&RawValue]) -> Vec<(usize, usize)> {
     let mut places: HashMap<&str, Vec<usize>> = HashMap::new();
     for (index, row) in old.iter().enumerate().rev() {
         places.entry(row.get()).or_default().push(index);

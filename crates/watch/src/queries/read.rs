@@ -21,19 +21,20 @@ use tokio::time::{Instant, sleep};
 use super::Shared;
 use super::database::{UNREADABLE, WatchedDatabase};
 use super::query::{Answer, Query};
-use super::run::{RunError, Runner, too_late};
+use super::run::{RunError, Runner, deadline_exceeded};
 use super::socket::Socket;
 use super::table::includes;
-use crate::copies::{Admitted, Contract};
+use crate::copies::{Admission, Contract};
 
 /// The interval at which a long poll reruns a query that cannot be a live query.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// The query runs in flight, which identical requests may join.
-pub(super) type Runs = Mutex<HashMap<Arc<Query>, watch::Sender<Option<Result<Found, RunError>>>>>;
+pub(super) type Runs =
+    Mutex<HashMap<Arc<Query>, watch::Sender<Option<Result<AnswerAt, RunError>>>>>;
 
 #[derive(Clone)]
-pub(super) struct Found {
+pub(super) struct AnswerAt {
     pub(super) answer: Arc<Answer>,
     /// A position at which the answer is valid.
     pub(super) position: Position,
@@ -97,8 +98,8 @@ impl Reader<'_> {
             deadline: self.deadline.remaining(),
         };
         let (present, delivered) = match copies.admit(request.database, contract).await? {
-            Admitted::At(position, delivered) => (position, delivered),
-            Admitted::Forward(why) => return Ok(ReadOutcome::Forward(why)),
+            Admission::At(position, delivered) => (position, delivered),
+            Admission::Forward(why) => return Ok(ReadOutcome::Forward(why)),
         };
         let Some(copy) = copies.find(request.database) else {
             return Ok(ReadOutcome::Forward(Why::UnknownDatabase));
@@ -106,17 +107,17 @@ impl Reader<'_> {
         let database = WatchedDatabase::attach(self.shared, request.database, &copy);
         let of_present = || database.table.lock().oldest_to_read(present);
         let oldest = self.at.unwrap_or_else(of_present);
-        let found = match kept(&database, &self.query, oldest) {
+        let found = match cached(&database, &self.query, oldest) {
             Some(found) => Ok(found),
             None if self.at.is_some_and(|at| at != present) => return Ok(ReadOutcome::Past),
             None => {
                 self.query.check_single()?;
                 let run = run(&database, &self.query, oldest, request.run_max, false);
                 let ran = Box::pin(self.deadline.timeout(run)).await;
-                ran.map_err(|_| too_late(self.deadline.limit))?
+                ran.map_err(|_| deadline_exceeded(self.deadline.limit))?
             }
         };
-        let Found {
+        let AnswerAt {
             answer,
             position,
             has_run,
@@ -169,8 +170,8 @@ impl Reader<'_> {
 
     /// Reads until the result's ETag differs from `etag`, or the poll times out. Each read checks the contract again.
     async fn long_poll(&mut self, etag: ETag) -> Result<ReadOutcome, Failure> {
-        let patience = self.deadline.limit.mul_f64(0.9);
-        let wait = Deadline::after(self.shared.config.long_poll.min(patience));
+        let wait_max = self.deadline.limit.mul_f64(0.9);
+        let wait = Deadline::after(self.shared.config.long_poll.min(wait_max));
         loop {
             match self.read().await? {
                 ReadOutcome::Answer(equal) if equal.body.etag == etag && !wait.has_passed() => {
@@ -224,11 +225,15 @@ impl Reader<'_> {
 }
 
 /// Returns the cached result that is valid at `oldest`, or else at a later position.
-pub(super) fn kept(database: &WatchedDatabase, query: &Query, oldest: Position) -> Option<Found> {
+pub(super) fn cached(
+    database: &WatchedDatabase,
+    query: &Query,
+    oldest: Position,
+) -> Option<AnswerAt> {
     let kept = database.table.lock().get(query, Instant::now())?;
     let read = kept.answer.position;
     let position = if includes(read, oldest) { read } else { oldest };
-    kept.is_true_at(position).then_some(Found {
+    kept.is_valid_at(position).then_some(AnswerAt {
         answer: kept.answer,
         position,
         has_run: false,
@@ -244,7 +249,7 @@ pub(super) async fn run(
     oldest: Position,
     run_max: Option<Duration>,
     shares_volatile: bool,
-) -> Result<Found, RunError> {
+) -> Result<AnswerAt, RunError> {
     let own = loop {
         let (mut outcome, is_own) = join(database, query, run_max);
         let ran = outcome
@@ -258,7 +263,7 @@ pub(super) async fn run(
                 break run_alone(database, query, run_max).await?;
             }
             Some(found) if includes(found.position, oldest) => {
-                return Ok(Found {
+                return Ok(AnswerAt {
                     has_run: false,
                     ..found
                 });
@@ -278,11 +283,11 @@ fn join(
     database: &Arc<WatchedDatabase>,
     query: &Arc<Query>,
     run_max: Option<Duration>,
-) -> (watch::Receiver<Option<Result<Found, RunError>>>, bool) {
+) -> (watch::Receiver<Option<Result<AnswerAt, RunError>>>, bool) {
     /// A guard that removes the run from `runs` however its task exits, so that no request joins it afterwards.
-    struct Listed(Arc<WatchedDatabase>, Arc<Query>);
+    struct RunGuard(Arc<WatchedDatabase>, Arc<Query>);
 
-    impl Drop for Listed {
+    impl Drop for RunGuard {
         fn drop(&mut self) {
             self.0.runs.lock().remove(&self.1);
         }
@@ -295,14 +300,14 @@ fn join(
     let (sender, outcome) = watch::channel(None);
     runs.insert(Arc::clone(query), sender.clone());
     drop(runs);
-    let listed = Listed(Arc::clone(database), Arc::clone(query));
+    let guard = RunGuard(Arc::clone(database), Arc::clone(query));
     tokio::spawn(async move {
         let ran = tokio::select! {
             biased;
             () = sender.closed() => return,
-            ran = run_alone(&listed.0, &listed.1, run_max) => ran,
+            ran = run_alone(&guard.0, &guard.1, run_max) => ran,
         };
-        drop(listed);
+        drop(guard);
         sender.send_replace(Some(ran));
     });
     (outcome, true)
@@ -312,13 +317,13 @@ async fn run_alone(
     database: &Arc<WatchedDatabase>,
     query: &Arc<Query>,
     run_max: Option<Duration>,
-) -> Result<Found, RunError> {
+) -> Result<AnswerAt, RunError> {
     let begun = Instant::now();
     let copy = database.open().await.ok_or(RunError::Unreadable)?;
     let (held, lent, query) = (Arc::clone(database), copy.clone(), Arc::clone(query));
     let read = move |permit: &ReadPermit| {
         let runner = Runner::new(Arc::clone(&held), lent.clone(), begun)?;
-        let kept = runner.kept(&query);
+        let kept = runner.cached(&query);
         let has_run = kept.is_none();
         let answer = match kept {
             Some(answer) => answer,
@@ -326,7 +331,7 @@ async fn run_alone(
                 view.read_tracked_in(permit, run_max, statement, sink)
             })?,
         };
-        Ok(Found {
+        Ok(AnswerAt {
             answer,
             position: runner.position(),
             has_run,

@@ -15,7 +15,7 @@ use super::database::WatchedDatabase;
 use super::patch::Patch;
 use super::query::Answer;
 use super::run::{RunError, Runner, timed};
-use super::table::{Due, EntryId, Shown};
+use super::table::{DueQuery, EntryId, ShownAnswer};
 
 /// A query that times out on a busy machine is retried with twice the timeout, up to this limit.
 const TIME_MAX: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ struct Round {
     /// The queries left to run. The last `new` of them have no published result yet, and may wait for the next round.
     due: VecDeque<EntryId>,
     new: usize,
-    answers: Vec<(EntryId, Shown)>,
+    answers: Vec<(EntryId, ShownAnswer)>,
 }
 
 enum Turn {
@@ -103,9 +103,9 @@ impl Round {
         Some(Turn::Ended)
     }
 
-    fn show(&self, id: EntryId, due: Due) -> Result<Shown, RunError> {
+    fn show(&self, id: EntryId, due: DueQuery) -> Result<ShownAnswer, RunError> {
         let shared = &self.runner.database.shared;
-        let answer = match self.runner.kept(&due.query) {
+        let answer = match self.runner.cached(&due.query) {
             Some(answer) if !answer.is_slow => Some(answer),
             // Retry a slow run once, because the caches may have been cold.
             _ => match self.run(id, &due)? {
@@ -126,7 +126,7 @@ impl Round {
         {
             shared
                 .metrics
-                .check_room(self.runner.database.id, 0, 1)
+                .check_budget(self.runner.database.id, 0, 1)
                 .map_err(RunError::Failed)?;
         }
         let patch = match due.shown {
@@ -136,18 +136,18 @@ impl Round {
             }
             _ => None,
         };
-        Ok(Shown { answer, patch })
+        Ok(ShownAnswer { answer, patch })
     }
 
     /// Returns `None` if the run was too slow.
-    fn run(&self, id: EntryId, due: &Due) -> Result<Option<Arc<Answer>>, RunError> {
+    fn run(&self, id: EntryId, due: &DueQuery) -> Result<Option<Arc<Answer>>, RunError> {
         let work_max = self.runner.database.shared.config.live_run_max;
         let time_max = due.run_max.map_or(TIME_MAX, |max| max.min(TIME_MAX));
         let mut limit = work_max;
         loop {
             limit = time_max.min(2 * limit);
             let control = Control::until(Instant::now() + limit);
-            let (ran, worked) = timed(|| {
+            let (ran, cpu_time) = timed(|| {
                 self.runner.run(&due.query, |view, statement, sink| {
                     view.read_tracked(statement, &control, sink)
                 })
@@ -157,10 +157,10 @@ impl Round {
                     .database
                     .table
                     .lock()
-                    .charge_time(id, worked, &**payer);
+                    .charge_time(id, cpu_time, &**payer);
             }
             match ran {
-                Err(ReadError::Deadline) if worked > work_max => return Ok(None),
+                Err(ReadError::Deadline) if cpu_time > work_max => return Ok(None),
                 Err(ReadError::Deadline) if limit < time_max => {}
                 Err(error) => return Err(RunError::new(error, limit)),
                 Ok(answer) => {

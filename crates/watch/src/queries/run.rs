@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{ReadError, Tracked, View};
+use tidemark_engine::{ReadError, TrackedRead, View};
 use tidemark_host::os::thread_time;
 use tidemark_protocol::live::{Body, Precondition};
 use tidemark_protocol::render::{AnswerBounds, AnswerLimit, Renderer, RowShape, ServedBy};
@@ -11,9 +11,9 @@ use tidemark_protocol::{Failure, FailureKind, Position, Statement};
 use tokio::time::Instant;
 
 use super::database::WatchedDatabase;
+use super::invalidation::{ANY, SCHEMA};
 use super::query::{Answer, Query, error_body};
 use super::table::Ticket;
-use super::written::{ANY, SCHEMA};
 use crate::OpenCopy;
 
 /// The most attempts to open a view. A retry is needed only if the copy jumped to another state meanwhile.
@@ -21,7 +21,7 @@ const VIEWS_MAX: usize = 4;
 /// Extra bytes allowed for `meta`, which the body omits. Its length varies, so it must not count towards the size limit.
 const META_BYTES_MAX: usize = 4096;
 /// Deterministic errors: the same statement fails again in the same state. Others may be transient, and are never cached.
-const LASTING_CODES: [&str; 7] = [
+const DETERMINISTIC_CODES: [&str; 7] = [
     "SQLITE_AUTH",
     "SQLITE_CONSTRAINT",
     "SQLITE_CORRUPT_VTAB",
@@ -62,7 +62,7 @@ impl Runner {
                 copy.wait_for_apply();
             }
             let view = copy.view()?;
-            let viewed = database.table.lock().viewed(ticket, view.position());
+            let viewed = database.table.lock().register_view(ticket, view.position());
             if let Some(ticket) = viewed {
                 return Ok(Self {
                     view,
@@ -83,7 +83,7 @@ impl Runner {
     }
 
     /// Returns the query's cached result, if it is valid at this view's position.
-    pub(super) fn kept(&self, query: &Query) -> Option<Arc<Answer>> {
+    pub(super) fn cached(&self, query: &Query) -> Option<Arc<Answer>> {
         self.database.table.lock().reusable(query, self.position())
     }
 
@@ -91,7 +91,7 @@ impl Runner {
     pub(super) fn run(
         &self,
         query: &Arc<Query>,
-        read: impl Fn(&View, &Statement, &mut Renderer) -> Tracked,
+        read: impl Fn(&View, &Statement, &mut Renderer) -> TrackedRead,
     ) -> Result<Arc<Answer>, ReadError> {
         let shared = &self.database.shared;
         let max = shared.config.answer_bytes_max;
@@ -106,7 +106,7 @@ impl Runner {
         let renderer = || Renderer::new(RowShape::Arrays, query.form, bounds, &served_by);
         let (mut sink, mut is_unmet) = (renderer(), false);
         shared.metrics.runs.inc();
-        let (tracked, worked) = timed(|| {
+        let (tracked, cpu_time) = timed(|| {
             let Some(precondition) = &query.precondition else {
                 return read(&self.view, &query.statement, &mut sink);
             };
@@ -123,7 +123,7 @@ impl Runner {
             tracked
         });
         #[cfg(test)]
-        let worked = worked + super::tests::cold_time();
+        let cpu_time = cpu_time + super::tests::cold_time();
         let rendered = sink.finish();
         let body = match tracked.result {
             Ok(()) => match Body::from_results(&rendered.results) {
@@ -132,7 +132,7 @@ impl Runner {
             },
             Err(ReadError::Answer(AnswerLimit::Bytes { .. })) => Err(too_large(max)),
             Err(ReadError::Sql(error))
-                if LASTING_CODES
+                if DETERMINISTIC_CODES
                     .iter()
                     .any(|code| error.code.starts_with(code)) =>
             {
@@ -162,7 +162,7 @@ impl Runner {
             position: self.position(),
             pages,
             is_volatile: tracked.is_volatile,
-            is_slow: worked > shared.config.live_run_max,
+            is_slow: cpu_time > shared.config.live_run_max,
             tally: rendered.tally,
             begun: self.begun,
         });
@@ -191,7 +191,7 @@ fn too_large(max: usize) -> Failure {
     Failure::too_large(text)
 }
 
-pub(super) fn too_late(limit: Duration) -> Failure {
+pub(super) fn deadline_exceeded(limit: Duration) -> Failure {
     let text = format!("the read did not end within the deadline of {limit:?}");
     Failure::new(FailureKind::Deadline, text)
 }
@@ -204,12 +204,12 @@ impl RunError {
                 let text = "the statement writes, but a live query or a read by GET may only read";
                 Failure::bad_request(text)
             }
-            ReadError::Sql(error) if error.blames_the_file() => {
+            ReadError::Sql(error) if error.is_file_error() => {
                 Failure::new(FailureKind::Damaged, error.message)
             }
             ReadError::Sql(error) => error.into(),
             ReadError::Answer(limit) => limit.into(),
-            ReadError::Deadline | ReadError::Budget { .. } => too_late(limit),
+            ReadError::Deadline | ReadError::Budget { .. } => deadline_exceeded(limit),
             ReadError::Busy { .. } => Failure::overloaded(error.to_string()),
             ReadError::Damaged { .. } | ReadError::Storage(_) | _ => return Self::Unreadable,
         })

@@ -33,7 +33,7 @@ use self::bookmarks::Bookmarks;
 use self::interval::{EVERY_MAX, Interval};
 use super::database::{Health, WatchedDatabase};
 use super::query::Query;
-use super::table::{Shown, Watcher, includes};
+use super::table::{ShownAnswer, Watcher, includes};
 
 const BEHIND: &str = "this node has not yet reached the state that the client has seen";
 const LAGGING: &str = "this node is too busy to keep its live queries up to date";
@@ -45,26 +45,26 @@ pub(super) struct Socket {
     form: ValueForm,
     wake: Arc<Notify>,
     health: watch::Receiver<Health>,
-    watches: BTreeMap<u64, Watched>,
+    watches: BTreeMap<u64, WatchState>,
     bookmarks: Bookmarks,
     /// No state before this one may be sent.
     floor: Option<Position>,
     /// Whether a `state` message of the current epoch was sent.
     has_sent: bool,
     /// Whether a `reach` request is met, but not yet answered with a `state` message.
-    owes_state: bool,
+    must_send_state: bool,
     /// Whether a `stale` message was sent, and no `state` from a fresh copy since.
-    said_stale: bool,
+    sent_stale: bool,
     /// Whether the last `state` message reported that the live queries lag.
-    said_lagging: bool,
+    sent_lagging: bool,
     /// Whether the last update was [`Update::RowsRead`]. The gateway may pause after each, so messages then take priority.
     has_charged: bool,
     /// Whether sending is blocked, so that a newer position could lead to a message even if no result changes.
-    is_held: bool,
+    is_blocked: bool,
     heartbeat: Instant,
 }
 
-struct Watched {
+struct WatchState {
     source: Source,
     /// The ETag of the result that the client has.
     etag: Option<ETag>,
@@ -83,9 +83,9 @@ enum Source {
 type Refusal = (u64, Failure);
 
 /// A result that must be sent to the client.
-struct News {
+struct UnsentAnswer {
     id: u64,
-    shown: Shown,
+    shown: ShownAnswer,
     /// The result's own position, for a watch with a polling interval.
     position: Option<Position>,
 }
@@ -144,7 +144,7 @@ impl Subscription for Socket {
         if let Some(after) = after {
             self.bookmarks.add(Some(id), after);
         }
-        let watched = Watched {
+        let watched = WatchState {
             source,
             etag,
             is_answered: false,
@@ -182,7 +182,7 @@ impl Subscription for Socket {
                 match &update {
                     Update::Refused { id, .. } => self.unwatch(*id),
                     Update::State(_) | Update::Stale(_) => {
-                        self.said_stale |= matches!(update, Update::Stale(_));
+                        self.sent_stale |= matches!(update, Update::Stale(_));
                         self.heartbeat = database.shared.heartbeats.next();
                     }
                     Update::RowsRead(_) | Update::Forward(_) | Update::Failed(_) => {}
@@ -192,7 +192,7 @@ impl Subscription for Socket {
             tokio::select! {
                 biased;
                 () = self.wake.notified() => {}
-                () = advanced, if self.is_held || !self.bookmarks.is_empty() => {}
+                () = advanced, if self.is_blocked || !self.bookmarks.is_empty() => {}
                 _ = self.health.changed() => {}
                 () = sleep_until(self.heartbeat) => {}
             }
@@ -211,11 +211,11 @@ impl Socket {
             bookmarks: Bookmarks::default(),
             floor: None,
             has_sent: false,
-            owes_state: false,
-            said_stale: false,
-            said_lagging: false,
+            must_send_state: false,
+            sent_stale: false,
+            sent_lagging: false,
             has_charged: false,
-            is_held: false,
+            is_blocked: false,
             heartbeat: database.shared.heartbeats.next(),
             database,
         }
@@ -260,10 +260,10 @@ impl Socket {
         if let Some(update) = self.bookmarks.check(&self.database, &self.wake) {
             return Some(update);
         }
-        self.is_held = compared.is_none();
+        self.is_blocked = compared.is_none();
         let reason = stale.or(is_lagging.then_some(LAGGING));
         let is_heartbeat = Instant::now() >= self.heartbeat;
-        if let Some((position, news)) = compared {
+        if let Some((position, unsent)) = compared {
             for watched in self.watches.values_mut() {
                 if let Source::Interval(interval) = &mut watched.source
                     && interval.take()
@@ -272,19 +272,19 @@ impl Socket {
                 }
             }
             let shows_health = stale.is_none()
-                && (is_heartbeat || self.said_stale || is_lagging != self.said_lagging);
-            if !news.is_empty() || self.owes_state || shows_health {
-                self.said_stale &= stale.is_some();
-                self.said_lagging = is_lagging;
-                return Some(Update::State(self.state(position, news, reason)));
+                && (is_heartbeat || self.sent_stale || is_lagging != self.sent_lagging);
+            if !unsent.is_empty() || self.must_send_state || shows_health {
+                self.sent_stale &= stale.is_some();
+                self.sent_lagging = is_lagging;
+                return Some(Update::State(self.state(position, unsent, reason)));
             }
         }
-        (is_heartbeat || (stale.is_some() && !self.said_stale))
+        (is_heartbeat || (stale.is_some() && !self.sent_stale))
             .then(|| Update::Stale(reason.unwrap_or(BEHIND).to_owned()))
     }
 
     /// Returns the published position and the results to send, or `None` if sending is blocked. Fails if a watch must end.
-    fn compare(&mut self) -> Result<Option<(Position, Vec<News>)>, Refusal> {
+    fn compare(&mut self) -> Result<Option<(Position, Vec<UnsentAnswer>)>, Refusal> {
         let table = self.database.table.lock();
         let Some(at) = table.shown_at() else {
             return Ok(None);
@@ -294,7 +294,7 @@ impl Socket {
             self.bookmarks.add(None, self.database.bookmark(seen));
             self.has_sent = false;
         }
-        self.owes_state |= self.bookmarks.pass(at, &mut self.floor);
+        self.must_send_state |= self.bookmarks.remove_met(at, &mut self.floor);
         // Never send a resuming client an older state than it has seen, not even as a heartbeat.
         if self.floor.is_some_and(|floor| !includes(at, floor))
             || (!self.has_sent && !self.bookmarks.is_empty())
@@ -303,7 +303,7 @@ impl Socket {
         }
         let max = self.database.shared.config.socket_bytes_max;
         let mut bytes: usize = self.watches.values().map(|it| it.bytes).sum();
-        let (mut news, mut is_held) = (Vec::new(), false);
+        let (mut unsent, mut is_blocked) = (Vec::new(), false);
         for (&id, watched) in &mut self.watches {
             let waits = !watched.is_answered && self.bookmarks.waits(id);
             let (answer, patch, position) = match &mut watched.source {
@@ -313,7 +313,7 @@ impl Socket {
                     }
                     let Some(shown) = table.shown(watcher).filter(|_| !waits) else {
                         // This watch has no result yet. That also delays the reply to a `reach`, which must cover all watches.
-                        is_held |= watched.etag.is_some() || self.owes_state;
+                        is_blocked |= watched.etag.is_some() || self.must_send_state;
                         continue;
                     };
                     (&shown.answer, shown.patch.as_ref(), None)
@@ -338,30 +338,35 @@ impl Socket {
                 );
                 return Err((id, Failure::too_large(text)));
             }
-            let shown = Shown {
+            let shown = ShownAnswer {
                 answer: Arc::clone(answer),
                 patch: patch.cloned(),
             };
-            news.push(News {
+            unsent.push(UnsentAnswer {
                 id,
                 shown,
                 position,
             });
         }
-        Ok((!is_held).then_some((at, news)))
+        Ok((!is_blocked).then_some((at, unsent)))
     }
 
     /// Builds a `state` message, and records it as sent.
-    fn state(&mut self, position: Position, news: Vec<News>, stale: Option<&str>) -> State {
-        (self.floor, self.has_sent, self.owes_state) = (Some(position), true, false);
+    fn state(
+        &mut self,
+        position: Position,
+        unsent: Vec<UnsentAnswer>,
+        stale: Option<&str>,
+    ) -> State {
+        (self.floor, self.has_sent, self.must_send_state) = (Some(position), true, false);
         let bookmark = self.database.bookmark(position);
         let mut json = format!(r#"{{"type":"state","bookmark":"{bookmark}","answers":["#);
-        let (mut etags, mut rows) = (Vec::with_capacity(news.len()), 0);
-        for News {
+        let (mut etags, mut rows) = (Vec::with_capacity(unsent.len()), 0);
+        for UnsentAnswer {
             id,
             shown,
             position,
-        } in news
+        } in unsent
         {
             let watched = self.watches.get_mut(&id).expect("it was just compared");
             let body = &shown.answer.body;

@@ -22,13 +22,13 @@ use std::time::Duration;
 use tidemark_protocol::{LocalId, PageNo, Position};
 use tokio::time::Instant;
 
-pub(super) use self::live::{Due, Shown, Watcher};
+pub(super) use self::live::{DueQuery, ShownAnswer, Watcher};
 use self::timeline::Timeline;
 pub(super) use self::timeline::{Ticket, includes};
 use super::QueriesConfig;
-use super::metrics::{Counted, Metrics};
+use super::invalidation::SCHEMA;
+use super::metrics::{Metrics, Reservations};
 use super::query::{Answer, Query};
-use super::written::SCHEMA;
 
 /// The granularity of an entry's last-use time, so that most reads need not update the LRU order.
 const USE_PRECISION: Duration = Duration::from_secs(1);
@@ -62,20 +62,20 @@ struct Entry {
     latest: Option<Arc<Answer>>,
     /// The last position at which `latest` is known to be valid. `None` if it is still valid.
     until: Option<Position>,
-    shown: Option<Shown>,
+    shown: Option<ShownAnswer>,
     watchers: BTreeMap<u64, Arc<Watcher>>,
     wants_patch: bool,
     /// The rows read by reruns that are not yet charged to the watchers.
     rows_read: u64,
     /// The CPU time of reruns for end users that is not yet charged to the watchers.
-    worked: Duration,
+    cpu_time: Duration,
     used: Instant,
-    counted: Option<Counted>,
+    counted: Option<Reservations>,
 }
 
 impl Entry {
-    fn kept(&self, head: Option<Position>) -> Option<Kept> {
-        Some(Kept {
+    fn cached(&self, head: Option<Position>) -> Option<CachedAnswer> {
+        Some(CachedAnswer {
             answer: Arc::clone(self.latest.as_ref()?),
             until: self.until.or(head)?,
         })
@@ -88,13 +88,13 @@ impl Entry {
 }
 
 /// A cached answer. Unless it is volatile, it is valid from the position that it read up to `until`.
-pub(super) struct Kept {
+pub(super) struct CachedAnswer {
     pub(super) answer: Arc<Answer>,
     pub(super) until: Position,
 }
 
-impl Kept {
-    pub(super) fn is_true_at(&self, state: Position) -> bool {
+impl CachedAnswer {
+    pub(super) fn is_valid_at(&self, state: Position) -> bool {
         let from = self.answer.position;
         // Require the same epoch, because a recovery may have lost a state of an earlier one.
         let is_later = state.epoch == self.until.epoch && includes(state, from);
@@ -134,7 +134,7 @@ impl Table {
         self.entries.is_empty()
     }
 
-    pub(super) fn has_heard_of(&self, state: Position) -> bool {
+    pub(super) fn is_notified_of(&self, state: Position) -> bool {
         self.timeline.head.is_some_and(|head| includes(head, state))
     }
 
@@ -146,7 +146,7 @@ impl Table {
         self.timeline
             .write(next, pages, self.config.recent_pages_max);
         for page in pages {
-            self.hit(*page, base);
+            self.invalidate(*page, base);
         }
     }
 
@@ -160,16 +160,16 @@ impl Table {
 
     fn jump(&mut self, to: Option<Position>) {
         if let Some(head) = self.timeline.head {
-            self.hit(SCHEMA, head);
+            self.invalidate(SCHEMA, head);
         }
         self.timeline.jump(to);
     }
 
-    fn hit(&mut self, page: PageNo, last_true: Position) {
+    fn invalidate(&mut self, page: PageNo, last_valid: Position) {
         let readers = (page, EntryId(0))..=(page, EntryId(u64::MAX));
         for (_, id) in self.by_page.extract_if(readers, |_| true) {
             let entry = self.entries.get_mut(&id).expect("its pages go with it");
-            entry.until.get_or_insert(last_true);
+            entry.until.get_or_insert(last_valid);
             if !entry.watchers.is_empty() {
                 self.due.insert(id);
             }
@@ -181,7 +181,7 @@ impl Table {
     }
 
     /// Registers a view's position. Returns `None` if the copy may have jumped since, so the caller must open another view.
-    pub(super) fn viewed(&mut self, ticket: Ticket, view: Position) -> Option<Ticket> {
+    pub(super) fn register_view(&mut self, ticket: Ticket, view: Position) -> Option<Ticket> {
         if self.timeline.leads_to(&ticket, view) {
             if self.timeline.head == Some(view) {
                 self.timeline.visible = Some(view);
@@ -198,23 +198,23 @@ impl Table {
     }
 
     /// Returns the query's latest answer, and updates its last-use time.
-    pub(super) fn get(&mut self, query: &Query, now: Instant) -> Option<Kept> {
+    pub(super) fn get(&mut self, query: &Query, now: Instant) -> Option<CachedAnswer> {
         let id = *self.ids.get(query)?;
         let entry = self.entries.get_mut(&id)?;
         if now > entry.used + USE_PRECISION && self.cached.remove(&(entry.used, id)) {
             entry.used = now;
             self.cached.insert((now, id));
         }
-        entry.kept(self.timeline.head)
+        entry.cached(self.timeline.head)
     }
 
     /// Returns a cached answer that makes running the query at `view` unnecessary.
     pub(super) fn reusable(&self, query: &Query, view: Position) -> Option<Arc<Answer>> {
         let entry = self.entries.get(self.ids.get(query)?)?;
-        let kept = entry.kept(self.timeline.head)?;
+        let kept = entry.cached(self.timeline.head)?;
         // The copy may jump back to an invalidated answer's position. Rerun the query, so that writes invalidate it again.
         let must_run = entry.until.is_some() && self.timeline.head == Some(view);
-        (kept.is_true_at(view) && !must_run).then_some(kept.answer)
+        (kept.is_valid_at(view) && !must_run).then_some(kept.answer)
     }
 
     /// Caches the answer of a run, unless the entry has a better one.
@@ -263,7 +263,7 @@ impl Table {
                 watchers: BTreeMap::new(),
                 wants_patch: false,
                 rows_read: 0,
-                worked: Duration::ZERO,
+                cpu_time: Duration::ZERO,
                 used: now,
                 counted: None,
             };
@@ -293,7 +293,7 @@ impl Table {
     }
 
     /// Evicts idle answers. If the node's cache is nearly full, it evicts more, to free memory for other databases.
-    pub(super) fn tidy(&mut self, now: Instant) {
+    pub(super) fn evict_idle(&mut self, now: Instant) {
         let idle_max = self.config.cached_idle_max;
         while self
             .cached

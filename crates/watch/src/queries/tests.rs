@@ -62,13 +62,13 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// Runs jobs on the test's thread: at once, or when the test releases them.
 #[derive(Default)]
-struct ByHand {
+struct ManualThreads {
     held: Mutex<Option<Vec<Job>>>,
     /// Jobs are dropped, as if the threads had shut down.
     is_broken: std::sync::atomic::AtomicBool,
 }
 
-impl Threads for ByHand {
+impl Threads for ManualThreads {
     fn run(&self, job: Job) {
         if self.is_broken.load(std::sync::atomic::Ordering::Relaxed) {
             return;
@@ -80,7 +80,7 @@ impl Threads for ByHand {
     }
 }
 
-impl ByHand {
+impl ManualThreads {
     fn hold(&self) {
         *self.held.lock() = Some(Vec::new());
     }
@@ -107,7 +107,7 @@ async fn settle() {
 struct Fixture {
     queries: Arc<Queries>,
     node: Arc<TestNode>,
-    threads: Arc<ByHand>,
+    threads: Arc<ManualThreads>,
 }
 
 const FIRST: &str = "SELECT n FROM t WHERE id = 1";
@@ -140,7 +140,7 @@ impl Fixture {
             ..QueriesConfig::default()
         };
         change(&mut config);
-        let threads = Arc::new(ByHand::default());
+        let threads = Arc::new(ManualThreads::default());
         let queries = Arc::new(Queries::new(
             node.clone(),
             threads.clone(),
@@ -223,7 +223,7 @@ fn watch(id: u64, sql: &str) -> Watch {
 }
 
 /// Runs a query as an ordinary read, bypassing the cache.
-fn afresh(node: &TestNode, sql: &str) -> Body {
+fn uncached(node: &TestNode, sql: &str) -> Body {
     let served_by = ServedBy {
         region: "here".to_owned(),
         primary: true,

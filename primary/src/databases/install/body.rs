@@ -33,7 +33,7 @@ pub(super) enum Piece {
 
 /// Incrementally parses the body of an image response into pieces.
 #[derive(Debug)]
-pub(super) struct Pieces {
+pub(super) struct ImageParser {
     database: LocalId,
     buffer: BytesMut,
     /// This is `Some` after the image's end, with the length of the table once that is known.
@@ -48,7 +48,7 @@ pub(super) fn table_length(table: &Bytes) -> Bytes {
     to.freeze()
 }
 
-impl Pieces {
+impl ImageParser {
     pub(super) fn of(database: LocalId) -> Self {
         Self {
             database,
@@ -115,7 +115,7 @@ impl Pieces {
             Some(_) if !self.buffer.is_empty() => "bytes behind it",
             Some(_) => return Ok(()),
         };
-        Err(InstallError::Cut {
+        Err(InstallError::Truncated {
             database: self.database,
             part,
         })
@@ -168,7 +168,7 @@ mod tests {
     fn body_gives_the_same_pieces_however_it_is_cut() {
         let body = body();
         for chunk in [1, 7, 4096, body.len()] {
-            let mut pieces = Pieces::of(DATABASE);
+            let mut pieces = ImageParser::of(DATABASE);
             let mut seen = Vec::new();
             for bytes in body.chunks(chunk) {
                 assert!(pieces.end().is_err(), "not at its end yet");
@@ -187,14 +187,14 @@ mod tests {
     fn lengths_beyond_the_bounds_are_refused_before_anything_is_kept() {
         let mut long = body();
         long[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
-        let mut pieces = Pieces::of(DATABASE);
+        let mut pieces = ImageParser::of(DATABASE);
         pieces.extend(&long[..ENVELOPE_BYTES]);
         assert!(pieces.next().is_err());
 
         let mut long = body();
         let at = long.len() - 7 - LENGTH_BYTES;
         long[at..at + LENGTH_BYTES].copy_from_slice(&(1_u64 << 60).to_le_bytes());
-        let mut pieces = Pieces::of(DATABASE);
+        let mut pieces = ImageParser::of(DATABASE);
         pieces.extend(&long);
         let refused = loop {
             match pieces.next() {

@@ -9,7 +9,7 @@ use tidemark_net::{Answer, PeerClient};
 use tidemark_protocol::{LocalId, Position, with_causes};
 use tokio::time::timeout;
 
-use super::body::{Piece, Pieces};
+use super::body::{ImageParser, Piece};
 use super::error::InstallError;
 use super::serve::{DELETED, HASHES_MAX, IMAGE_PATH, REQUESTS_AFTER, RESUMES};
 
@@ -24,7 +24,7 @@ const REASON_BYTES_MAX: usize = 1024;
 pub(super) struct Download {
     database: LocalId,
     response: Answer,
-    pieces: Pieces,
+    pieces: ImageParser,
 }
 
 impl Download {
@@ -64,7 +64,7 @@ impl Download {
             return Ok(Some(Self {
                 database,
                 response,
-                pieces: Pieces::of(database),
+                pieces: ImageParser::of(database),
             }));
         }
         // Any server could answer 410 at this address. Only a peer that knows of the deletion names the database.

@@ -39,7 +39,7 @@ pub(crate) enum InstallError {
         max: usize,
     },
     #[error("image of database {database} ends within its {part}")]
-    Cut {
+    Truncated {
         database: LocalId,
         part: &'static str,
     },
@@ -77,10 +77,13 @@ pub(crate) enum InstallError {
 
 impl InstallError {
     /// Whether the network failed, rather than one of the two nodes.
-    pub(super) fn is_of_link(&self) -> bool {
+    pub(super) fn is_network_error(&self) -> bool {
         matches!(
             self,
-            Self::Connection { .. } | Self::Silent { .. } | Self::Message { .. } | Self::Cut { .. }
+            Self::Connection { .. }
+                | Self::Silent { .. }
+                | Self::Message { .. }
+                | Self::Truncated { .. }
         )
     }
 }

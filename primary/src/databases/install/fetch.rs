@@ -31,7 +31,7 @@ pub(super) struct Fetch<'a> {
     database: LocalId,
     source_url: &'a str,
     /// The local copy, if it is intact. The peer's request table is merged into its own.
-    sound: Option<Arc<DatabaseHandle>>,
+    intact: Option<Arc<DatabaseHandle>>,
     /// Receives the peer's request table if there is no intact local copy.
     requests: RequestTable,
     /// The files being written. `None` while a job on a SQL thread owns them, which may outlive the fetch.
@@ -43,12 +43,12 @@ pub(super) struct Fetch<'a> {
 }
 
 impl<'a> Fetch<'a> {
-    /// Starts a fetch, resuming from the pages of earlier tries. Nothing else may write to the `sound` copy meanwhile.
+    /// Starts a fetch, resuming from the pages of earlier tries. Nothing else may write to the `intact` copy meanwhile.
     pub(super) async fn begin(
         installer: &'a Installer,
         database: LocalId,
         source_url: &'a str,
-        sound: Option<Arc<DatabaseHandle>>,
+        intact: Option<Arc<DatabaseHandle>>,
     ) -> Result<Self, InstallError> {
         let databases = &installer.databases;
         let (reservation, directory) =
@@ -62,13 +62,13 @@ impl<'a> Fetch<'a> {
             installer,
             database,
             source_url,
-            sound,
+            intact,
             requests,
             files: Some(files.map_err(|source| InstallError::Rebuild { database, source })?),
             fetched: 0,
             page_count: 0,
         };
-        if fetch.sound.is_none()
+        if fetch.intact.is_none()
             && let Some(damaged) = databases.wake(database).await
         {
             fetch.salvage(&damaged).await?;
@@ -100,7 +100,7 @@ impl<'a> Fetch<'a> {
         loop {
             let before = self.fetched;
             match self.download().await {
-                Err(error) if error.is_of_link() && self.fetched > before => {
+                Err(error) if error.is_network_error() && self.fetched > before => {
                     let (database, error) = (self.database, with_causes(&error));
                     tracing::warn!(%database, error, "an image broke off, and is resumed");
                 }
@@ -112,7 +112,7 @@ impl<'a> Fetch<'a> {
     async fn download(&mut self) -> Result<Position, InstallError> {
         let (database, client) = (self.database, &self.installer.client);
         let hashes = self.offer().await?;
-        let known = match &self.sound {
+        let known = match &self.intact {
             Some(copy) => copy.with_requests(|table| table.newest()).await.flatten(),
             None => self.requests.newest(),
         };
@@ -160,9 +160,9 @@ impl<'a> Fetch<'a> {
 
     /// Returns the hashes of the pages that need not be sent.
     async fn offer(&mut self) -> Result<Arc<Vec<u64>>, InstallError> {
-        let sound = self.sound.as_ref().map(|copy| Arc::clone(copy.database()));
+        let intact = self.intact.as_ref().map(|copy| Arc::clone(copy.database()));
         self.with_receiver(move |receiver| {
-            let snapshot = sound.map(|copy| copy.snapshot()).transpose();
+            let snapshot = intact.map(|copy| copy.snapshot()).transpose();
             let snapshot = snapshot.map_err(|error| AssemblyError::Old(error.into()))?;
             Ok(receiver.offer(snapshot.map(OldPages::known).unwrap_or_default()))
         })
@@ -176,7 +176,7 @@ impl<'a> Fetch<'a> {
             .on_thread(move || EncodedTable::check(table))
             .await?;
         let peers = peers.ok_or(InstallError::Requests { database, bytes })?;
-        if let Some(copy) = &self.sound {
+        if let Some(copy) = &self.intact {
             let added = copy.with_requests(move |table| table.extend(&peers));
             return added.await.ok_or(InstallError::Stopped);
         }
@@ -192,7 +192,7 @@ impl<'a> Fetch<'a> {
     /// Durably advances the local copy to `position`, the result of the last round, unless it is already further.
     pub(super) async fn finish(mut self, position: Position) -> Result<(), InstallError> {
         let (database, databases) = (self.database, &self.installer.databases);
-        if let Some(copy) = self.sound.take_if(|copy| has_reached(copy, position)) {
+        if let Some(copy) = self.intact.take_if(|copy| has_reached(copy, position)) {
             // The pages were up to date. Only entries of the request table were missing.
             self.discard().await?;
             return persist(&copy, position).await;
@@ -200,7 +200,7 @@ impl<'a> Fetch<'a> {
         let fetched = self.fetched;
         let kept = u64::from(self.page_count).saturating_sub(fetched);
         let (receiver, reservation) = self.files.take().ok_or(InstallError::Stopped)?;
-        let in_place = self.sound.is_some();
+        let in_place = self.intact.is_some();
         let finish = move || receiver.finish(in_place).map(|it| (it.result, reservation));
         let finished = databases.on_thread(finish).await?;
         let (image, reservation) =
@@ -216,7 +216,7 @@ impl<'a> Fetch<'a> {
     }
 
     async fn apply(self, delta: Transaction) -> Result<(), InstallError> {
-        let copy = self.sound.expect("only a sound copy gets a delta");
+        let copy = self.intact.expect("only a sound copy gets a delta");
         let header = *delta.header();
         // The request table must be durable before the transactions that it describes.
         fail::fail_point!("primary::before_adopt");
@@ -238,7 +238,7 @@ impl<'a> Fetch<'a> {
     ) -> Result<(), InstallError> {
         let (database, databases) = (self.database, &self.installer.databases);
         // This match drops the database handle, which would otherwise block the replacement.
-        let table = match self.sound {
+        let table = match self.intact {
             Some(copy) => copy.requests().await,
             None => Some(self.requests.snapshot()),
         };

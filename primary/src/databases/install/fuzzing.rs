@@ -2,11 +2,11 @@
 
 use tidemark_protocol::LocalId;
 
-use super::body::{Piece, Pieces};
+use super::body::{ImageParser, Piece};
 
 /// Decodes an image that arrives in chunks of this size. Returns the number of its pieces if it is whole.
 pub fn image(bytes: &[u8], chunk: usize) -> Option<usize> {
-    let mut pieces = Pieces::of(LocalId::CATALOGUE);
+    let mut pieces = ImageParser::of(LocalId::CATALOGUE);
     let mut count = 0;
     for bytes in bytes.chunks(chunk.max(1)) {
         pieces.extend(bytes);

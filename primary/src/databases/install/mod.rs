@@ -165,7 +165,7 @@ impl Installer {
         let mut fetch = Fetch::begin(self, database, source, None).await?;
         let mut took_before = Duration::MAX;
         // Check each round: applying the log may still bring the copy to a known position, and make the repair unnecessary.
-        while self.sound_copy(database).await.is_none() {
+        while self.intact_copy(database).await.is_none() {
             let begun = Instant::now();
             let mut position = fetch.round().await?;
             let took = begun.elapsed();
@@ -188,7 +188,7 @@ impl Installer {
                 position = last?;
                 check_covers(database, position, at)?;
             }
-            if pause.lasts() {
+            if pause.is_active() {
                 return fetch.finish(position).await;
             }
         }
@@ -231,22 +231,22 @@ impl Installer {
         if is_logged && asleep.is_some_and(|asleep| covers(asleep.durable, at)) {
             return Ok(());
         }
-        let sound = self.sound_copy(database).await;
-        if let Some(copy) = sound.as_ref().filter(|copy| has_reached(copy, at)) {
+        let intact = self.intact_copy(database).await;
+        if let Some(copy) = intact.as_ref().filter(|copy| has_reached(copy, at)) {
             // After a crash, the files may contain transactions that are missing from the request table.
             let newest = copy.with_requests(|table| table.newest()).await.flatten();
             if is_logged || newest.is_some_and(|newest| newest.reached(&at)) {
                 return persist(copy, at).await;
             }
         }
-        let mut fetch = Fetch::begin(self, database, source, sound).await?;
+        let mut fetch = Fetch::begin(self, database, source, intact).await?;
         let position = fetch.round().await?;
         check_covers(database, position, at)?;
         fetch.finish(position).await
     }
 
     /// Returns the local copy once it has applied its queued transactions, unless it is damaged or at no known position.
-    async fn sound_copy(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
+    async fn intact_copy(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         let copy = self.databases.wake(database).await?;
         (copy.drained().await && copy.damage().is_none()).then_some(copy)
     }

@@ -193,7 +193,7 @@ async fn send(
             messages.push(SourceMessage::Heartbeat { stamp: 0, term });
         }
         for message in messages {
-            pass_on(to, message.encode()).await?;
+            send_chunk(to, message.encode()).await?;
         }
         Ok(())
     };
@@ -211,16 +211,16 @@ async fn send(
             .on_thread(move || table.encode_after(known))
             .await??,
     );
-    pass_on(to, table_length(&table)).await?;
+    send_chunk(to, table_length(&table)).await?;
     let mut rest = table;
     while !rest.is_empty() {
         let piece = rest.split_to(rest.len().min(TABLE_PIECE_BYTES));
-        pass_on(to, piece).await?;
+        send_chunk(to, piece).await?;
     }
     Ok(())
 }
 
-async fn pass_on(to: &mpsc::Sender<Chunk>, piece: Bytes) -> Result<(), SendError> {
+async fn send_chunk(to: &mpsc::Sender<Chunk>, piece: Bytes) -> Result<(), SendError> {
     let sent = timeout(STALL_MAX, to.send(Ok(piece))).await;
     sent.map_err(|_elapsed| SendError::Receiver)?
         .map_err(|_closed| SendError::Receiver)

@@ -151,7 +151,7 @@ impl CellHistory for PastStates {
             return Ok(Vec::new());
         };
         if !self.databases.has(stay.id) {
-            self.check_inside(stay.id).await?;
+            self.check_in_jurisdiction(stay.id).await?;
         }
         let failures = self.failures_of(stay)?;
         let commits = archive.commits(stay.id, (stay.first(), until), query).await;
@@ -179,7 +179,7 @@ impl CellHistory for PastStates {
         let found = self.present(&catalogue, &handle, search).await?;
         if found.position.seq != Seq::ZERO {
             let (database, position) = (handle.id(), found.position);
-            self.keep_origin(&catalogue, Origin { database, position })
+            self.pin_origin(&catalogue, Origin { database, position })
                 .await?;
         }
         Ok(found)
@@ -194,7 +194,7 @@ impl CellHistory for PastStates {
     async fn rebuild(&self, state: &FoundState) -> Result<PastState, Failure> {
         let (archive, options) = (self.archive()?, self.config.databases.engine.clone());
         let rebuilt = archive.past_state(state.stay.id, state.position, None, options);
-        self.explained(state, self.watch(rebuilt).await?)
+        self.explained(state, self.await_archive(rebuilt).await?)
     }
 
     async fn deleted_here(&self, name: Option<&str>) -> Result<Vec<DeletedDatabase>, Failure> {

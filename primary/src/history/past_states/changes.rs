@@ -15,7 +15,7 @@ use tidemark_protocol::{
     DatabaseId, Failure, LocalId, Moment, PAGE_SIZE, PageNo, Position, with_causes,
 };
 use tidemark_watch::changes::past::{
-    Blocks, Commit, EmptyState, Following, Pages, Past, PastState, PutPage,
+    Blocks, Commit, EmptyState, HistoryStep, Pages, Past, PastState, PutPage,
 };
 
 use super::{PastStates, entry_of, present_position, while_open};
@@ -35,7 +35,7 @@ impl Past for VoterPast {
         let (catalogue, handle) = self.open(database).await?;
         let mut lineage = self.lineage(&catalogue, &handle)?;
         drop(handle);
-        match self.0.watch_if_kept(lineage.resolve(moment)).await {
+        match self.0.await_lookup(lineage.resolve(moment)).await {
             Err(failure) => Err(lineage.explain(None, failure).await),
             found => found,
         }
@@ -59,17 +59,17 @@ impl Past for VoterPast {
         }
     }
 
-    async fn following(&self, database: DatabaseId, at: Position) -> Result<Following, Failure> {
+    async fn following(&self, database: DatabaseId, at: Position) -> Result<HistoryStep, Failure> {
         let (catalogue, handle) = self.open(database).await?;
         let mut lineage = self.lineage(&catalogue, &handle)?;
         drop(handle);
-        Ok(match self.0.watch_if_kept(lineage.next(at)).await {
-            Ok(Next::Nothing) => Following::Nothing,
+        Ok(match self.0.await_lookup(lineage.next(at)).await {
+            Ok(Next::Nothing) => HistoryStep::Nothing,
             Ok(Next::Blocks(reader, until)) => {
-                Following::Blocks(Box::new(Stored { reader, until }))
+                HistoryStep::Blocks(Box::new(ArchivedBlocks { reader, until }))
             }
-            Ok(Next::Epoch(position)) => Following::Epoch(position),
-            Ok(Next::FirstState(position)) => Following::FirstState(position),
+            Ok(Next::Epoch(position)) => HistoryStep::Epoch(position),
+            Ok(Next::FirstState(position)) => HistoryStep::FirstState(position),
             Err(failure) => return Err(lineage.explain(Some(at), failure).await),
         })
     }
@@ -102,7 +102,7 @@ impl VoterPast {
         at: Position,
     ) -> Result<VoterState, Failure> {
         let history = Arc::clone(&self.0);
-        let found = history.watch_if_kept(lineage.find(at)).await?;
+        let found = history.await_lookup(lineage.find(at)).await?;
         // If the requested state is the current one, use a snapshot instead of the history.
         let (database, position) = (Arc::clone(handle.database()), found.position);
         let present = history.databases.context.on_sql_thread(move || {
@@ -127,13 +127,13 @@ impl VoterPast {
 }
 
 impl PastStates {
-    /// Like [`Self::watch`], also for a voter without a history.
-    async fn watch_if_kept<T>(
+    /// Like [`Self::await_archive`], also for a voter without a history.
+    async fn await_lookup<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         match self.archive {
-            Some(_) => self.watch(work).await?,
+            Some(_) => self.await_archive(work).await?,
             None => within(Deadline::after(DEADLINE_MAX), Box::pin(work)).await?,
         }
     }
@@ -172,18 +172,19 @@ impl PastState for VoterState {
         let Some((archive, handle)) = history.archive.as_ref().zip(handle) else {
             return false;
         };
-        let resumed = history.watch(archive.resume_pages(&mut self.pages, handle.database()));
+        let resumed =
+            history.await_archive(archive.resume_pages(&mut self.pages, handle.database()));
         while_open(&handle, resumed).await.unwrap_or(false)
     }
 }
 
 #[derive(Debug)]
-struct Stored {
+struct ArchivedBlocks {
     reader: BlockReader,
     until: Position,
 }
 
-impl Blocks for Stored {
+impl Blocks for ArchivedBlocks {
     fn is_done(&self) -> bool {
         self.reader.is_done(self.until)
     }

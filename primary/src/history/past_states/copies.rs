@@ -29,7 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use super::PastStates;
 use crate::databases::DatabasesError;
-use crate::standstill::while_moving;
+use crate::stall_timeout::unless_stalled;
 
 const COPIES_PATH: &str = "/tidemark/v1/cell/copies";
 const DONE: &str = "done";
@@ -43,7 +43,7 @@ pub(crate) const BODY_BYTES_MAX: usize = 4096;
 
 impl PastStates {
     /// Ensures that this node's history has the state that a branch starts from, and pins it. Returns its page count.
-    pub(crate) async fn keep_origin(
+    pub(crate) async fn pin_origin(
         &self,
         catalogue: &Catalogue,
         origin: Origin,
@@ -52,7 +52,7 @@ impl PastStates {
         self.archive()?.pins.request(origin);
         if self.databases.position(database) == Some(position) {
             // The history lacks the current state if the database has not been written since the history was turned on.
-            self.keep_present(catalogue, database, position).await?;
+            self.archive_current(catalogue, database, position).await?;
         }
         self.page_count(catalogue, database, position).await
     }
@@ -86,7 +86,7 @@ impl PastStates {
         let archive = self.archive()?;
         let progress = || steps.load(Ordering::Relaxed) + archive.progress();
         let copied = self.copy(link, clock_ms, &steps);
-        while_moving(Deadline::after(LONG_WORK_MAX), progress, copied).await?
+        unless_stalled(Deadline::after(LONG_WORK_MAX), progress, copied).await?
     }
 
     async fn copy(&self, link: Link, clock_ms: u64, steps: &Arc<AtomicU64>) -> Result<(), Failure> {
@@ -148,7 +148,9 @@ impl PastStates {
             tracing::warn!(%branch, %error, "the history of a branch cannot refer to its parent's");
         }
         // Without a link to the parent's history, a full image is needed. If that fails too, the state machine records a gap.
-        let _ = self.keep_present(&catalogue, branch, origin.first()).await;
+        let _ = self
+            .archive_current(&catalogue, branch, origin.first())
+            .await;
         Ok(())
     }
 

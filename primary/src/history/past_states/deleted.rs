@@ -56,7 +56,7 @@ impl PastStates {
         else {
             return Ok(self.archive.is_some());
         };
-        match timeout(IMAGE_WAIT, archive.keep_last(self, database, last)).await {
+        match timeout(IMAGE_WAIT, archive.persist_last(self, database, last)).await {
             Ok(Ok(true)) => Ok(true),
             Err(_) | Ok(Err(HistoryError::Busy | HistoryError::Stopped)) => {
                 let text = "the database stays until its history has its last state, which is being written; try again";
@@ -158,8 +158,8 @@ impl PastStates {
         let recorded = self.last_position(database).await?;
         let kept = self.archive()?.read(database, move |history| {
             // Ignore epochs after the recorded one: they come from a restore of the cell that was later abandoned.
-            let is_meant = |it: &Stretch| recorded.is_none_or(|(epoch, _)| it.last.epoch <= epoch);
-            Ok(history.stretches().into_iter().rfind(is_meant))
+            let is_match = |it: &Stretch| recorded.is_none_or(|(epoch, _)| it.last.epoch <= epoch);
+            Ok(history.stretches().into_iter().rfind(is_match))
         });
         let is_proved = recorded.is_some() && !self.has_lost_successor(database).await?;
         let ending_at = |position| LastState {
@@ -220,7 +220,7 @@ impl PastStates {
     }
 
     /// Fails if only other voters may have the history of a database that has left this cell.
-    pub(super) async fn check_inside(&self, database: LocalId) -> Result<(), Failure> {
+    pub(super) async fn check_in_jurisdiction(&self, database: LocalId) -> Result<(), Failure> {
         let deletion = self.record_of(database).await?;
         let Some(Deletion { entry, .. }) = deletion.filter(|it| self.is_outside(&it.entry)) else {
             return Ok(());
@@ -290,13 +290,13 @@ impl PastStates {
                     && it.deleted_ms > horizon_ms
         });
         let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.id).collect();
-        let is_meant = |it: &Deletion| {
+        let is_match = |it: &Deletion| {
             it.entry.hidden().is_none() && name.is_none_or(|name| it.entry.final_name() == name)
         };
-        let is_enough = |it| name.is_some() && is_meant(it) && !undeleted.contains(&it.entry.id);
+        let is_enough = |it| name.is_some() && is_match(it) && !undeleted.contains(&it.entry.id);
         let has_enough = deletions.iter().any(is_enough);
         deletions.extend(self.look_up_all(others, has_enough).await?);
-        deletions.retain(is_meant);
+        deletions.retain(is_match);
         // In a lookup by name, keep erased databases. Otherwise the name would resolve to an older database.
         if name.is_none() {
             let erased = erasures::local_ids(&*self.catalogue).await?;
@@ -317,17 +317,17 @@ impl PastStates {
     /// Looks up a database that a client deleted in this cell.
     pub(crate) async fn deleted_as(&self, uuid: DatabaseId) -> Result<Deletion, Failure> {
         erasures::refuse_erased(&*self.catalogue, uuid).await?;
-        let is_meant = |it: &Deletion| it.entry.uuid == uuid && it.entry.hidden().is_none();
+        let is_match = |it: &Deletion| it.entry.uuid == uuid && it.entry.hidden().is_none();
         let first = LocalId::first(uuid);
         let recorded = self.recorded(Some(first)).await?;
-        let found = recorded.iter().rfind(|it| is_meant(it)).cloned();
+        let found = recorded.iter().rfind(|it| is_match(it)).cloned();
         if found.is_none() && (!recorded.is_empty() || self.is_left_by_move(first).await?) {
             return Err(Failure::no_database(uuid));
         }
         self.check_fetched(found.as_ref().map_or(first, |it| it.entry.id), uuid)
             .await?;
         let found = match found {
-            None => Some(self.look_up(first).await?.deletion).filter(is_meant),
+            None => Some(self.look_up(first).await?.deletion).filter(is_match),
             found => found,
         };
         found.ok_or_else(|| Failure::no_database(uuid))

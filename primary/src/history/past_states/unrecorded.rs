@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_archive::{ArchiveError, Found, History};
+use tidemark_archive::{ArchiveError, History, TimeLookup};
 use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::deletions::Deletion;
 use tidemark_history::HistoryError;
@@ -19,7 +19,7 @@ use crate::catalogue::read_whole;
 const NAMING_WRITES_MAX: usize = 16;
 
 /// A deletion, as the catalogue's history shows it.
-pub(super) struct LookedUp {
+pub(super) struct PastDeletion {
     pub(super) deletion: Deletion,
     pub(super) was_named: bool,
 }
@@ -39,7 +39,7 @@ impl PastStates {
                 continue;
             }
             match self.look_up(database).await {
-                Ok(LookedUp {
+                Ok(PastDeletion {
                     deletion,
                     was_named,
                 }) => drop(cache.insert(database, was_named.then_some(deletion))),
@@ -57,7 +57,7 @@ impl PastStates {
     }
 
     /// Finds a deleted database in the catalogue as it was at the time of that database's last write.
-    pub(super) async fn look_up(&self, database: LocalId) -> Result<LookedUp, Failure> {
+    pub(super) async fn look_up(&self, database: LocalId) -> Result<PastDeletion, Failure> {
         let unknown = || Failure::no_database(database.uuid_if_first());
         let written_ms = self
             .last_stretch(database)
@@ -88,7 +88,7 @@ impl PastStates {
                 break;
             }
         }
-        Ok(LookedUp {
+        Ok(PastDeletion {
             deletion: found.ok_or_else(unknown)?,
             was_named,
         })
@@ -137,7 +137,9 @@ impl PastStates {
 /// Returns the last state up to this time, or else the first one.
 fn state_at(history: &History, clock_ms: u64) -> Result<Option<Position>, ArchiveError> {
     Ok(match history.at_time(clock_ms)? {
-        Found::At(then) | Found::Last(then) | Found::Gap { before: then, .. } => Some(then),
-        Found::Before => history.stretches().iter().find_map(|it| it.restorable),
+        TimeLookup::At(then) | TimeLookup::Last(then) | TimeLookup::Gap { before: then, .. } => {
+            Some(then)
+        }
+        TimeLookup::Before => history.stretches().iter().find_map(|it| it.restorable),
     })
 }

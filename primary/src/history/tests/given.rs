@@ -3,19 +3,19 @@
 use tidemark_catalogue::deletions::Deletion;
 use tidemark_catalogue::{Tables, statement, text};
 use tidemark_moves::past::{CellHistory, End, Stay};
-use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{LocalId, Statement};
 
 use super::*;
 use crate::calls::{Operations, call};
-use crate::testing::{DEADLINE, Ticking, start_by};
+use crate::testing::{DEADLINE, TickingClock, start_with_clock};
 
 /// An undelete must not create a second owner, and a time whose history has expired must not resolve to the last state.
 #[tokio::test(flavor = "multi_thread")]
 async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed() {
-    let (home, clock) = (TempDir::new().unwrap(), Arc::new(Ticking::default()));
-    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let (home, clock) = (TempDir::new().unwrap(), Arc::new(TickingClock::default()));
+    let primary = start_with_clock(home.path(), Arc::clone(&clock)).await;
     let term = serving_after(&primary, Default::default()).await;
     let handle = database_in(&primary, "shop", Some("us")).await;
     let (id, history) = (handle.id(), &*primary.history);
@@ -42,7 +42,7 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
     let late_deletion = history
         .record_deletion(id, history.archive().unwrap().now_ms(), true)
         .unwrap();
-    let hidden = text(Hidden::Given(CellId(1)).name(id, "shop"));
+    let hidden = text(HiddenReason::Given(CellId(1)).name(id, "shop"));
     commit(vec![statement("UPDATE databases SET name = ?", [hidden])]).await;
     commit(late_deletion).await;
     let mut removal = history.record_removal(id).await.unwrap();
@@ -72,7 +72,7 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
     let back = undelete().await.unwrap();
     assert!(back.name == "shop" && back.may_lack_writes, "{back:?}");
 
-    archive(&primary).pins.forget_requests();
+    archive(&primary).pins.clear_requests();
     archive(&primary).sweep_older(history, Duration::ZERO).await;
     let expired = history.position_at(&stay, now_ms).await.unwrap_err();
     assert!(expired.message.contains("not in its history"), "{expired}");

@@ -10,7 +10,7 @@ use tidemark_protocol::{Bookmark, Execute, Executed, Failure, Freshness, LocalId
 
 use super::archive;
 use crate::calls::{Operations, sent};
-use crate::testing::{TABLE, Ticking, database, request, start_by};
+use crate::testing::{TABLE, TickingClock, database, request, start_with_clock};
 use crate::voter::Primary;
 
 /// Time between two rounds of changes. Long enough for each round to start a new segment.
@@ -45,8 +45,8 @@ async fn restore(primary: &Primary, database: LocalId, to: Bookmark) -> Bookmark
 #[tokio::test(flavor = "multi_thread")]
 async fn every_bookmark_of_the_window_restores_to_its_checksum() {
     let home = TempDir::new().unwrap();
-    let clock = Arc::new(Ticking::default());
-    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let clock = Arc::new(TickingClock::default());
+    let primary = start_with_clock(home.path(), Arc::clone(&clock)).await;
     let mut random = fastrand::Rng::with_seed(17);
     let state = async |database, sql| State {
         bookmark: run(&primary, request(database, sql)).await.unwrap(),
@@ -61,7 +61,7 @@ async fn every_bookmark_of_the_window_restores_to_its_checksum() {
     for day in 0..9 {
         clock.pass(DAY);
         let horizon_ms = clock.unix_ms() - u64::try_from(WINDOW.as_millis()).unwrap();
-        archive(&primary).pins.forget_requests();
+        archive(&primary).pins.clear_requests();
         let swept = archive(&primary).sweep_older(&*primary.history, WINDOW);
         swept.await;
         for (id, states) in &mut databases {

@@ -18,7 +18,7 @@ use tidemark_protocol::{
 use super::*;
 use crate::calls::{Operations, call, sent};
 use crate::leader::create::Creation;
-use crate::testing::{Ticking, database, request, serving_after, start_by, write};
+use crate::testing::{TickingClock, database, request, serving_after, start_with_clock, write};
 use crate::voter::Primary;
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -28,8 +28,8 @@ const LARGE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES ('first'); \
 const ALL: &str = "SELECT group_concat(v), (SELECT length(content) FROM large) FROM t";
 
 /// Starts a single-voter cell with a large database. Returns the voter, the database and its position.
-async fn large(home: &DiskPath, clock: Arc<Ticking>) -> (Arc<Primary>, LocalId, Position) {
-    let primary = start_by(home, clock).await;
+async fn large(home: &DiskPath, clock: Arc<TickingClock>) -> (Arc<Primary>, LocalId, Position) {
+    let primary = start_with_clock(home, clock).await;
     let handle = database(&primary).await;
     let term = serving_after(&primary, Term(0)).await;
     let position = write(&handle, LARGE, term).await.unwrap();
@@ -165,12 +165,12 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
 #[tokio::test(flavor = "multi_thread")]
 async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     let home = TempDir::new().unwrap();
-    let clock = Arc::new(Ticking::default());
+    let clock = Arc::new(TickingClock::default());
     let (primary, parent, _) = large(home.path(), Arc::clone(&clock)).await;
     let folder = home.path().join(FOLDER).join(parent.to_string());
     let sweep = async |primary: &Primary| {
         let archive = primary.history.archive.as_ref().unwrap();
-        archive.pins.forget_requests();
+        archive.pins.clear_requests();
         archive.sweep_older(&*primary.history, Duration::ZERO).await;
         folder.exists()
     };
@@ -190,7 +190,7 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     drop((creation, creation_unwanted));
     drop(primary);
 
-    let primary = start_by(home.path(), clock).await;
+    let primary = start_with_clock(home.path(), clock).await;
     check(&primary, kept, "first").await;
     sql(&primary, kept, "INSERT INTO t VALUES ('own')").await;
     assert!(!sweep(&primary).await, "nothing needs it any more");
@@ -203,7 +203,7 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent() {
     let home = TempDir::new().unwrap();
-    let clock = Arc::new(Ticking::default());
+    let clock = Arc::new(TickingClock::default());
     let (primary, parent, _) = large(home.path(), Arc::clone(&clock)).await;
     let folder = |database: LocalId| home.path().join(FOLDER).join(database.to_string());
     let is_linked = |database| folder(database).join(Link::FILE).exists();
@@ -277,7 +277,7 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
     primary.stop().await;
     drop(primary);
 
-    let primary = start_by(home.path(), clock).await;
+    let primary = start_with_clock(home.path(), clock).await;
     let archive = primary.history.archive().unwrap();
     // One sweep notices the deletions, and each further one removes at least one generation.
     for sweep in 0..4 {

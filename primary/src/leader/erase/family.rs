@@ -58,7 +58,7 @@ impl Family {
     }
 
     /// Returns the UUIDs to erase. A branch that is kept also keeps its past from before an undeletion.
-    pub(super) fn doomed(&self, branches: Option<Branches>) -> Uuids {
+    pub(super) fn to_erase(&self, branches: Option<Branches>) -> Uuids {
         if branches == Some(Branches::Erase) {
             return self.all.clone();
         }
@@ -160,10 +160,10 @@ mod tests {
         let family = Family::new(NamedDatabase::new(uuid(4), "db-4"), records);
         let uuids = |numbers: &[u8]| Uuids::from_iter(numbers.iter().copied().map(uuid));
         assert_eq!(
-            family.doomed(Some(Branches::Erase)),
+            family.to_erase(Some(Branches::Erase)),
             uuids(&[3, 4, 5, 6, 7, 8, 10])
         );
-        assert_eq!(family.doomed(Some(Branches::Keep)), uuids(&[3, 4, 6]));
+        assert_eq!(family.to_erase(Some(Branches::Keep)), uuids(&[3, 4, 6]));
         let report = family.report();
         assert_eq!(report.branches, family.named(&uuids(&[5, 8, 10])));
         assert!(!report.is_erased && report.local_ids.is_empty());

@@ -73,14 +73,14 @@ impl Leader<'_> {
             let erased = erasures::mentioning(&*self.catalogue, &uuid.to_string()).await?;
             records.extend(erased.into_iter().map(|it| (it.id, it)));
         }
-        let is_meant = |it: &Record| {
+        let is_match = |it: &Record| {
             let mut mentioned = [&it.uuid]
                 .into_iter()
                 .chain(&it.former)
                 .chain(&it.ancestors);
             mentioned.any(|uuid| uuids.contains(uuid))
         };
-        Ok(records.into_values().filter(is_meant).collect())
+        Ok(records.into_values().filter(is_match).collect())
     }
 
     async fn listed_and_deleted(&self) -> Result<Records, Failure> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidemark_catalogue::{answers, statement, text};
 use tidemark_consensus::{RequestTable, RestoredRequests};
 use tidemark_host::{Deadline, TempDir};
-use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase, Outcome};
 use tidemark_protocol::placement::Cells;
 use tidemark_protocol::{CellId, Failure, FailureKind, Operation, RequestId, Seq};
@@ -16,20 +16,20 @@ use tidemark_protocol::{CellId, Failure, FailureKind, Operation, RequestId, Seq}
 use super::*;
 use crate::calls::Operations;
 use crate::testing::{
-    DEADLINE, INSERT, TABLE, Ticking, database, request, serving_after, start_by,
+    DEADLINE, INSERT, TABLE, TickingClock, database, request, serving_after, start_with_clock,
     start_with_database, write,
 };
 use crate::voter::Primary;
 
 /// Hides the row of the only database, as the decision of a move does.
 async fn give(primary: &Primary, database: LocalId, term: Term) {
-    let name = text(Hidden::Given(CellId(1)).name(database, "orders"));
+    let name = text(HiddenReason::Given(CellId(1)).name(database, "orders"));
     let hide = vec![statement("UPDATE databases SET name = ?", [name])];
     primary.catalogue.write(hide, None, term).await.unwrap();
     primary.catalogue.refresh().await.unwrap();
     primary
         .databases
-        .close_given(&primary.catalogue.get().unwrap());
+        .close_moved(&primary.catalogue.get().unwrap());
 }
 
 /// Runs `request` until the blocked writer has `jobs` jobs queued.
@@ -199,8 +199,8 @@ async fn deletion_records_more_writes_than_one_row_holds() {
 /// The deletion had no room for the id of the write that is retried.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_with_an_id_is_refused_while_it_may_be_a_forgotten_one() {
-    let (home, clock) = (TempDir::new().unwrap(), Arc::new(Ticking::default()));
-    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let (home, clock) = (TempDir::new().unwrap(), Arc::new(TickingClock::default()));
+    let primary = start_with_clock(home.path(), Arc::clone(&clock)).await;
     let id = database(&primary).await.id();
     let leader = primary.resources.leader().unwrap();
     let environment = &primary.databases.context.environment;

@@ -1,6 +1,6 @@
 //! The interactive transactions of a database that have not written yet.
 //!
-//! Each has its own reader ([`Pinned`]), which sees one snapshot. A reader takes memory and files, and keeps the WAL from being
+//! Each has its own reader ([`PinnedRead`]), which sees one snapshot. A reader takes memory and files, and keeps the WAL from being
 //! reset. So readers are limited:
 //!
 //! - A database has [`READERS_MAX`] readers. A further transaction waits, within its deadline. A node refuses more
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use tidemark_engine::{Database, Pinned};
+use tidemark_engine::{Database, PinnedRead};
 use tidemark_host::Deadline;
 use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::interactive::{EndReason, Mode};
@@ -71,7 +71,7 @@ pub(crate) struct ReadState {
 /// A reader and its permits.
 #[derive(Debug)]
 pub(crate) struct PinnedReader {
-    pub(crate) pinned: Pinned,
+    pub(crate) pinned: PinnedRead,
     _permits: (OwnedSemaphorePermit, Reservation),
 }
 
@@ -93,9 +93,9 @@ pub(crate) struct ActiveStep<'r> {
 }
 
 /// Counts a transaction as waiting until it is dropped.
-struct Waiting<'r>(&'r AtomicUsize);
+struct WaitingGuard<'r>(&'r AtomicUsize);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -181,14 +181,14 @@ impl ReadTransactions {
     /// Ends the transactions that keep others waiting for too long, and returns the reasons. `newest` is the applied
     /// position.
     pub(crate) fn end_overdue(&self, newest: Option<Position>) -> Vec<(RequestId, EndReason)> {
-        let is_crowded = self.waiting.load(Ordering::Relaxed) > 0;
+        let has_waiters = self.waiting.load(Ordering::Relaxed) > 0;
         let is_held_up = self.holds_up_checkpoint.load(Ordering::Relaxed);
         let judge = |entry: &Entry| {
             let reader = entry.idle.as_ref()?.reader.as_deref().map(Mutex::lock);
-            let in_the_way = reader.is_some_and(|reader| {
-                is_crowded || (is_held_up && reader.pinned.position() != newest)
+            let is_blocking = reader.is_some_and(|reader| {
+                has_waiters || (is_held_up && reader.pinned.position() != newest)
             });
-            overdue(entry.used, entry.since, in_the_way, 0)
+            overdue(entry.used, entry.since, is_blocking, 0)
         };
         let mut all = self.all.lock();
         let over: Vec<_> = all
@@ -214,7 +214,7 @@ impl ReadTransactions {
     ) -> Result<PinnedReader, Failure> {
         let busy = |text: String| Failure::overloaded(text);
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let waiting = Waiting(&self.waiting);
+        let waiting = WaitingGuard(&self.waiting);
         let permit = deadline
             .timeout(Arc::clone(&self.permits).acquire_owned())
             .await;
@@ -235,8 +235,8 @@ impl ReadTransactions {
         })?;
         // The node's first pinned reader is always allowed, so that even the largest schema can be read in a transaction.
         let has_large_schemas = database.budget().are_schemas_too_large() && pool.used() > 1;
-        let pinned =
-            Pinned::begin(database).map_err(|error| read_failure(error, uuid, deadline.limit))?;
+        let pinned = PinnedRead::begin(database)
+            .map_err(|error| read_failure(error, uuid, deadline.limit))?;
         if pinned.schema_bytes() > SMALL_SCHEMA_BYTES_MAX && has_large_schemas {
             let text = "this node has no memory for another reader of this database's schema: end other transactions, or try again";
             return Err(busy(text.to_owned()));

@@ -27,9 +27,9 @@ use crate::metrics::Stage;
 use crate::pipeline::claim::Claim;
 use crate::pipeline::departure::HoldRequest;
 use crate::pipeline::handle::WriteResult;
+use crate::pipeline::in_flight_ids::InFlightGuard;
 use crate::pipeline::spans::Spans;
-use crate::pipeline::undecided::Begun;
-use crate::pipeline::writer::{InFlight, NOT_KEPT, PendingWrite, Waiter, Writer};
+use crate::pipeline::writer::{EMPTY_RESULTS, InFlight, PendingWrite, Waiter, Writer};
 use crate::sabotage;
 
 /// How long a client may be idle while others wait.
@@ -41,7 +41,7 @@ const ALONE_IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a transaction may take while others wait.
 const LENGTH_MAX: Duration = Duration::from_secs(30);
 /// How many waiting writes run in a row before the writer applies what was committed meanwhile.
-const TOGETHER_MAX: usize = 32;
+const JOBS_IN_ROW_MAX: usize = 32;
 /// How many reasons for ended transactions are kept, to report at their clients' next step.
 const ENDED_MAX: usize = 256;
 
@@ -97,7 +97,7 @@ struct OpenTransaction {
     term: Term,
     after: Seq,
     permit: OwnedSemaphorePermit,
-    begun: Begun,
+    begun: InFlightGuard,
     /// The number of the next step.
     number: u32,
     since: Instant,
@@ -131,7 +131,7 @@ pub(crate) struct LockState {
     writes: VecDeque<Job>,
     begins: VecDeque<LockRequest>,
     /// How many transactions in a row were rolled back as idle.
-    forgotten: u32,
+    abandoned: u32,
     /// Recently ended transactions, with the reason to report to their clients.
     ended: VecDeque<(RequestId, EndReason)>,
 }
@@ -194,7 +194,7 @@ impl WriteLock<'_> {
         if self.writer.lock.is_free() {
             return;
         }
-        for _ in 0..TOGETHER_MAX {
+        for _ in 0..JOBS_IN_ROW_MAX {
             match std::mem::take(&mut self.writer.lock.holder) {
                 Holder::None => {}
                 Holder::Next(begin) => {
@@ -265,7 +265,7 @@ impl WriteLock<'_> {
                 _registration: open.register(self.writer.database.id(), self.writer.handle.clone()),
             });
         } else {
-            self.writer.end_if_failed();
+            self.writer.exit_if_failed();
         }
         if request.granted.send(began.map(Some)).is_err() {
             self.end(None);
@@ -348,7 +348,7 @@ impl WriteLock<'_> {
             }
         };
         let (permit, begun) = self.release().map(|it| (it.permit, it.begun)).unzip();
-        self.writer.lock.forgotten = 0;
+        self.writer.lock.abandoned = 0;
         let write = PendingWrite {
             request: Some(name),
             term,
@@ -375,13 +375,13 @@ impl WriteLock<'_> {
             _permit: None,
             _begun: None,
         };
-        self.writer.earlier_try(name, waiter).is_none()
+        self.writer.deduplicate(name, waiter).is_none()
     }
 
     /// Rolls back the transaction with the id `name` if it holds the lock. Otherwise returns how it ended.
     pub(crate) fn roll_back(&mut self, name: RequestId) -> Option<EndReason> {
         if matches!(&self.writer.lock.holder, Holder::Transaction(holder) if holder.name == name) {
-            self.writer.lock.forgotten = 0;
+            self.writer.lock.abandoned = 0;
             self.end(None);
             return None;
         }
@@ -403,13 +403,13 @@ impl WriteLock<'_> {
         let Holder::Transaction(holder) = &self.writer.lock.holder else {
             return;
         };
-        let keeps_waiting = self.writer.lock.has_waiters();
-        let forgotten = self.writer.lock.forgotten;
-        let Some(reason) = overdue(holder.used, holder.since, keeps_waiting, forgotten) else {
+        let blocks_others = self.writer.lock.has_waiters();
+        let abandoned = self.writer.lock.abandoned;
+        let Some(reason) = overdue(holder.used, holder.since, blocks_others, abandoned) else {
             return;
         };
         if matches!(reason, EndReason::Idle { .. }) {
-            self.writer.lock.forgotten = forgotten.saturating_add(1);
+            self.writer.lock.abandoned = abandoned.saturating_add(1);
         }
         tracing::info!(database = %self.writer.database.id(), over = ?reason, "an open transaction was undone");
         self.end(Some(reason));
@@ -476,7 +476,7 @@ impl WriteLock<'_> {
         }
         if let Err(error) = self.writer.owner.roll_back() {
             tracing::error!(database = %self.writer.database.id(), %error, "a transaction could not be undone");
-            self.writer.end_if_failed();
+            self.writer.exit_if_failed();
         }
     }
 
@@ -494,23 +494,23 @@ impl WriteLock<'_> {
     }
 }
 
-/// Returns the reason if a transaction has timed out. `forgotten` counts the consecutive idle timeouts before it.
+/// Returns the reason if a transaction has timed out. `abandoned` counts the consecutive idle timeouts before it.
 pub(crate) fn overdue(
     used: Instant,
     since: Instant,
-    keeps_waiting: bool,
-    forgotten: u32,
+    blocks_others: bool,
+    abandoned: u32,
 ) -> Option<EndReason> {
     let (idle, length) = (used.elapsed(), since.elapsed());
-    let idle_max = if keeps_waiting {
-        let halved = IDLE_MAX / 2_u32.saturating_pow(forgotten.min(8));
+    let idle_max = if blocks_others {
+        let halved = IDLE_MAX / 2_u32.saturating_pow(abandoned.min(8));
         halved.max(IDLE_MIN)
     } else {
         ALONE_IDLE_MAX
     };
     if idle >= idle_max {
         Some(EndReason::Idle { after: idle })
-    } else if keeps_waiting && length >= LENGTH_MAX {
+    } else if blocks_others && length >= LENGTH_MAX {
         Some(EndReason::Long { after: length })
     } else {
         None
@@ -533,7 +533,7 @@ pub(crate) fn check_unchanged(
 /// The answer of a step that has no statements.
 pub(crate) fn no_results() -> Rendered {
     Rendered {
-        results: NOT_KEPT,
+        results: EMPTY_RESULTS,
         ..Rendered::default()
     }
 }

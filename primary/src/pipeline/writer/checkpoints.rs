@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 use std::io;
 
-use tidemark_engine::{CheckpointMode, CheckpointReport, Copied, EngineError};
+use tidemark_engine::{CheckpointMode, CheckpointReport, CopyResult, EngineError};
 use tidemark_protocol::Position;
 use tokio::sync::oneshot;
 
@@ -32,7 +32,7 @@ const FRAMES_MAX: u32 = 32_000;
 const RESTART_FRAMES: u32 = 8_000;
 
 /// Receives the position once all committed transactions are durable in the database's own files.
-type Persisted = oneshot::Sender<Result<Position, EngineError>>;
+type PersistReply = oneshot::Sender<Result<Position, EngineError>>;
 
 /// The progress of a database's checkpoints.
 #[derive(Debug, Default)]
@@ -44,9 +44,9 @@ pub(super) struct Checkpoints {
     /// Most frames that the WAL's file has had.
     longest: u32,
     /// Callers whose request table is not durable yet. A SQL thread writes it for the first of them.
-    saving: VecDeque<Persisted>,
+    saving: VecDeque<PersistReply>,
     /// Callers that wait for the checkpoint to finish, each with the position up to which the request table is durable.
-    asked: Vec<(Persisted, Position)>,
+    asked: Vec<(PersistReply, Position)>,
 }
 
 impl Writer {
@@ -69,7 +69,7 @@ impl Writer {
     }
 
     /// Saves the request table and starts a checkpoint, so that the log can be purged (step 1).
-    pub(crate) fn persist(&mut self, asked: Persisted) {
+    pub(crate) fn persist(&mut self, asked: PersistReply) {
         self.checkpoints.saving.push_back(asked);
         if self.checkpoints.saving.len() == 1 {
             self.save_requests();
@@ -147,7 +147,7 @@ impl Writer {
     }
 
     /// Continues the checkpoint after a background copy has ended (step 3).
-    fn copied(&mut self, copied: Copied) {
+    fn copied(&mut self, copied: CopyResult) {
         self.checkpoints.copying = false;
         match self.owner.copied(copied) {
             Ok(true) => self.continue_copy(),
@@ -155,7 +155,7 @@ impl Writer {
             Ok(false) => self.copy_rest(),
             Err(error) => {
                 tracing::error!(database = %self.database.id(), %error, "copying the WAL failed");
-                self.end_if_failed();
+                self.exit_if_failed();
                 self.finish_persist();
             }
         }
@@ -202,7 +202,7 @@ impl Writer {
             Ok(report) => self.note_readers(&report),
             Err(error) => {
                 tracing::error!(database = %self.database.id(), %error, "checkpoint failed");
-                self.end_if_failed();
+                self.exit_if_failed();
             }
         }
     }
@@ -231,10 +231,10 @@ impl Writer {
                 CheckpointMode::Restart
             };
             let done = self.owner.checkpoint(mode);
-            let report = done.inspect_err(|_| self.end_if_failed())?;
+            let report = done.inspect_err(|_| self.exit_if_failed())?;
             self.note_readers(&report);
             self.checkpoints.last = self.owner.wal_frames();
         }
-        self.owner.sync_wal().inspect_err(|_| self.end_if_failed())
+        self.owner.sync_wal().inspect_err(|_| self.exit_if_failed())
     }
 }

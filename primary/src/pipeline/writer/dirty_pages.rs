@@ -9,7 +9,7 @@ const BUSY_APPLIES: u64 = 16;
 
 /// Counts the applies since the database was opened.
 #[derive(Debug, Default)]
-pub(super) struct Applies {
+pub(super) struct ApplyCounter {
     count: u64,
     at_last_scan: u64,
 }
@@ -26,7 +26,7 @@ impl Writer {
     }
 
     /// Writes the dirty pages if nothing was applied since the last call. Busy databases can then use the memory.
-    pub(crate) fn write_if_quiet(&mut self) {
+    pub(crate) fn flush_if_idle(&mut self) {
         let count = self.applies.count;
         if std::mem::replace(&mut self.applies.at_last_scan, count) == count {
             self.write_dirty_pages();

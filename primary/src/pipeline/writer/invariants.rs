@@ -16,7 +16,7 @@ use super::Writer;
 impl Writer {
     /// Shuts the node down if an invariant is broken, because its next answers could be wrong. A restart recovers from the files.
     pub(super) fn check(&self) {
-        if let Some(reason) = self.contradiction() {
+        if let Some(reason) = self.violation() {
             let database = self.database.id();
             self.context.fail(format!("database {database}: {reason}"));
         }
@@ -32,7 +32,7 @@ impl Writer {
         }
     }
 
-    fn contradiction(&self) -> Option<String> {
+    fn violation(&self) -> Option<String> {
         // There is nothing to check at an unknown position, because such a copy answers no requests.
         let (acknowledged, tip) = (self.owner.position()?, self.owner.tip()?);
         let first = self.in_flight.front().map(|entry| entry.up_to);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidemark_engine::{
     CheckpointMode, Database, EngineError, OpenError, Opened, claimed_position, is_open,
 };
-use tidemark_host::{if_there, poll_until};
+use tidemark_host::{if_exists, poll_until};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, with_causes};
 use tokio::sync::oneshot;
 
@@ -52,7 +52,7 @@ impl Applier {
         }
         if failed_before {
             // Transactions of the old subscription may still be in flight. Only a resync separates them from the new ones.
-            self.ask_for_resync(copy);
+            self.request_resync(copy);
         } else {
             self.follow(copy);
         }
@@ -172,7 +172,7 @@ impl Applier {
                 self.ended = true;
                 let _ = done.send(()); // the caller may have stopped waiting
             }
-            phase @ (Phase::Idle | Phase::Following | Phase::Asked | Phase::Resync(_)) => {
+            phase @ (Phase::Idle | Phase::Following | Phase::ImageRequested | Phase::Resync(_)) => {
                 self.phase = phase;
             }
         }
@@ -248,7 +248,7 @@ impl Applier {
         match self.phase {
             Phase::Idle | Phase::Following => self.pages_changed(copy),
             // A resync is under way. Marking the damage makes it build a new file, and check the hash of every page that it reuses.
-            Phase::Asked | Phase::Resync(_) => self.set_damaged(copy, CHANGED),
+            Phase::ImageRequested | Phase::Resync(_) => self.set_damaged(copy, CHANGED),
             Phase::Releasing(_) => {}
         }
     }
@@ -257,7 +257,7 @@ impl Applier {
         tracing::error!(db = %self.id, "pages of a database changed on disk");
         self.resources.metrics.resync("damaged");
         self.set_damaged(copy, CHANGED);
-        self.ask_for_resync(copy);
+        self.request_resync(copy);
     }
 
     pub(super) fn on_delete(&mut self, copy: &Arc<DatabaseCopy>) {
@@ -273,7 +273,7 @@ impl Applier {
         // The directory is renamed first, so that a crash cannot leave half a copy.
         let deleted = copy.directory().with_extension("deleted");
         let rest =
-            if_there(deleted.remove_dir_all()).and_then(|_| copy.directory().rename(&deleted));
+            if_exists(deleted.remove_dir_all()).and_then(|_| copy.directory().rename(&deleted));
         match rest.and_then(|()| deleted.remove_dir_all()) {
             Ok(()) => tracing::info!(db = %self.id, "a copy was removed"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

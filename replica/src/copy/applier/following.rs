@@ -26,7 +26,7 @@ impl Applier {
             return; // a repeated or late command
         }
         self.outbox = Some(outbox);
-        self.continued = false;
+        self.has_applied = false;
         self.withheld = 0;
         self.go_idle();
         self.follow(copy);
@@ -57,7 +57,7 @@ impl Applier {
         });
         let (phase, condition) = match position {
             Some(_) => (Phase::Following, Condition::Following),
-            None => (Phase::Asked, Condition::Resyncing),
+            None => (Phase::ImageRequested, Condition::Resyncing),
         };
         self.phase = phase;
         self.publish(copy, condition);
@@ -91,11 +91,11 @@ impl Applier {
                 drop(span);
                 fail::fail_point!("replica::after_apply");
                 self.backoff.reset();
-                if self.paused.take().is_some() || !self.continued {
+                if self.paused.take().is_some() || !self.has_applied {
                     // Discard any partial image from an earlier attempt: this source continues with transactions.
                     ImageReceiver::discard(&copy.directory());
                 }
-                self.continued = true;
+                self.has_applied = true;
                 self.withheld = 0;
                 self.publish(copy, Condition::Following);
                 if let Some(outbox) = &self.outbox {
@@ -113,12 +113,12 @@ impl Applier {
                 tracing::error!(db = %self.id, %error, "a copy has diverged");
                 self.resources.metrics.resync("diverged");
                 self.set_damaged(copy, &error.to_string());
-                self.ask_for_resync(copy);
+                self.request_resync(copy);
             }
             Err(error) => {
                 tracing::warn!(db = %self.id, %error, "a copy cannot be continued");
                 self.resources.metrics.resync("base");
-                self.ask_for_resync(copy);
+                self.request_resync(copy);
             }
         }
     }
@@ -127,7 +127,7 @@ impl Applier {
         if self.outbox.as_ref().is_some_and(|it| it.is_to_parent()) {
             // The database may still exist, but be outside the parent's jurisdictions or not fit on its disk.
             copy.refused();
-            return self.ask_parent_again(copy, PAUSE_MAX);
+            return self.retry_parent(copy, PAUSE_MAX);
         }
         // Keep the files and retry: only the catalogue decides on deletion. The source may also get the database a little after its
         // own catalogue lists it.
@@ -140,10 +140,10 @@ impl Applier {
         if self.withheld >= WITHHELD_MAX {
             copy.refused();
         }
-        self.ask_parent_again(copy, DROPPED_PAUSE);
+        self.retry_parent(copy, DROPPED_PAUSE);
     }
 
-    fn ask_parent_again(&mut self, copy: &Arc<DatabaseCopy>, pause_max: Duration) {
+    fn retry_parent(&mut self, copy: &Arc<DatabaseCopy>, pause_max: Duration) {
         self.go_idle();
         self.publish(copy, Condition::Detached);
         let pause = PARENT_PAUSE_MIN * 2_u32.saturating_pow(self.withheld.into());
@@ -168,7 +168,7 @@ impl Applier {
             return;
         }
         if self.resyncs_failed > 0 {
-            self.ask_for_resync(copy); // remains of the last image may still be on their way
+            self.request_resync(copy); // remains of the last image may still be on their way
         } else {
             self.follow(copy);
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{AssemblyError, Image, ImageReceiver, OldPages, Prepared, Received};
+use tidemark_engine::{AssemblyError, Image, ImageReceiver, OldPages, Prepared, ReceivedImage};
 use tidemark_host::budget::Permit;
 use tidemark_protocol::{Position, with_causes};
 use tidemark_replication::stream::ReplicaMessage;
@@ -17,7 +17,7 @@ use crate::sabotage;
 
 impl Applier {
     /// Requests a full resync of this database from the source. Messages already in flight are ignored.
-    pub(super) fn ask_for_resync(&mut self, copy: &Arc<DatabaseCopy>) {
+    pub(super) fn request_resync(&mut self, copy: &Arc<DatabaseCopy>) {
         let database = self.id;
         if let Some(outbox) = &self.outbox {
             copy.ask_to_follow(outbox, true, || {
@@ -27,7 +27,7 @@ impl Applier {
                     position: None,
                 });
             });
-            self.phase = Phase::Asked;
+            self.phase = Phase::ImageRequested;
             self.publish(copy, Condition::Resyncing);
         } else {
             self.phase = Phase::Idle;
@@ -49,7 +49,7 @@ impl Applier {
         };
         match self.phase {
             Phase::Following => self.resources.metrics.resync("source"),
-            Phase::Asked => {}
+            Phase::ImageRequested => {}
             Phase::Idle => return, // given up, and the source did not know yet
             Phase::Resync(_) | Phase::Releasing(_) => {
                 outbox.protocol_error(format!("database {}: unexpected wish for hashes", self.id));
@@ -84,7 +84,7 @@ impl Applier {
     }
 
     /// Whether the files are open, and no damage is known.
-    fn is_sound(&self) -> bool {
+    fn is_intact(&self) -> bool {
         let open = self.files.as_ref().filter(|_| self.damaged.is_none());
         open.is_some_and(|(_, database)| database.damage().is_none())
     }
@@ -96,7 +96,7 @@ impl Applier {
         }
         let snapshot = self.files.as_ref().map(|(_, database)| database.snapshot());
         // Trust the known hashes only if the source started the resync. If the replica did, its files may be damaged.
-        let is_only_old = matches!(self.phase, Phase::Following) && self.is_sound();
+        let is_only_old = matches!(self.phase, Phase::Following) && self.is_intact();
         let old = match snapshot {
             Some(Ok(snapshot)) if is_only_old => Ok(OldPages::known(snapshot)),
             Some(Ok(snapshot)) => OldPages::of(snapshot).map_err(Into::into),
@@ -121,7 +121,7 @@ impl Applier {
         // Skip the check for a leader that has already advanced this copy: its snapshots may briefly lag behind what it has sent.
         let here = self
             .readable_position()
-            .filter(|_| is_child || !self.continued);
+            .filter(|_| is_child || !self.has_applied);
         let goes_back = here.is_some_and(|here| here.reached(&image) && here != image);
         if let (Phase::Resync(_), Some(outbox)) = (&self.phase, &self.outbox)
             && goes_back
@@ -160,7 +160,7 @@ impl Applier {
                     self.resync_failed(copy, &error);
                 }
             }
-            Phase::Idle | Phase::Asked => {} // of an image that was given up
+            Phase::Idle | Phase::ImageRequested => {} // of an image that was given up
             Phase::Following | Phase::Releasing(_) => self.reject_image_part(part),
         }
     }
@@ -171,7 +171,7 @@ impl Applier {
                 self.phase = Phase::Resync(resync)
             }
             Phase::Resync(resync) => self.finish_image(copy, *resync),
-            phase @ (Phase::Idle | Phase::Asked) => self.phase = phase,
+            phase @ (Phase::Idle | Phase::ImageRequested) => self.phase = phase,
             phase @ (Phase::Following | Phase::Releasing(_)) => {
                 self.phase = phase;
                 self.reject_image_part("end");
@@ -181,11 +181,11 @@ impl Applier {
 
     /// Applies a complete image as a delta, or prepares a new file. That may be slow; reads use the old state meanwhile.
     fn finish_image(&mut self, copy: &Arc<DatabaseCopy>, resync: Resync) {
-        let Received {
+        let ReceivedImage {
             result,
             received,
             kept,
-        } = match resync.receiver.finish(self.is_sound()) {
+        } = match resync.receiver.finish(self.is_intact()) {
             Ok(complete) => complete,
             // A local page differs from its known hash, which was sent unchecked. The next attempt hashes the actual pages.
             Err(AssemblyError::Changed { .. }) if !resync.was_damaged => {
@@ -215,7 +215,7 @@ impl Applier {
     fn in_sync(&mut self, copy: &Arc<DatabaseCopy>, position: Position) {
         tracing::info!(db = %self.id, %position, "a database is in sync");
         self.resyncs_failed = 0;
-        self.continued = true;
+        self.has_applied = true;
         self.backoff.reset();
         if let Some(outbox) = &self.outbox {
             outbox.confirm(self.id, position);
@@ -238,10 +238,10 @@ impl Applier {
         self.phase = Phase::Idle;
         self.resources.metrics.resync("failed");
         let Some(outbox) = &self.outbox else { return };
-        if error.blames_the_peer() {
+        if error.is_peer_error() {
             outbox.protocol_error(format!("database {}: {error}", self.id));
         } else if self.resyncs_failed == 1 {
-            self.ask_for_resync(copy);
+            self.request_resync(copy);
         } else {
             copy.unfollow(outbox);
             self.publish(copy, Condition::Detached);
@@ -261,7 +261,7 @@ impl Applier {
             return;
         }
         fail::fail_point!("replica::after_install");
-        if let Err(error) = set_aside::replaced(&copy.directory()) {
+        if let Err(error) = set_aside::clear_superseded(&copy.directory()) {
             return self.storage_failed(copy, error);
         }
         match self.open(copy) {

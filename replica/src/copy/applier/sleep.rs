@@ -45,7 +45,7 @@ impl Applier {
         }
         let following = matches!(self.phase, Phase::Following);
         let position = owner.position();
-        copy.remember_measures();
+        copy.cache_size();
         self.release(copy, AfterRelease::Sleep { following }, Duration::ZERO);
         self.asleep = position;
     }
@@ -65,7 +65,7 @@ impl Applier {
                 tracing::error!(db = %self.id, %position, "the files of a closed database changed");
                 self.resources.metrics.resync("damaged");
                 self.set_damaged(copy, "its files changed while they were closed");
-                self.ask_for_resync(copy);
+                self.request_resync(copy);
                 false
             }
             Err(OpenFailure::Storage(reason)) => {

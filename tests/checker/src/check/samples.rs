@@ -37,10 +37,10 @@ pub(crate) fn sample(check: Check) -> Sample {
             history.reads[4].newest.remove(1);
         }
         Check::Foreseen => history.writes[4].invoked = at(100),
-        Check::Behind => history.reads[3].asked = Asked::From(state(3)),
+        Check::Behind => history.reads[3].asked = Freshness::From(state(3)),
         Check::Stale => history.reads[1].invoked = at(6),
         Check::Backwards => {
-            let mut again = read(Asked::Everything, 20, &rows);
+            let mut again = read(Freshness::Everything, 20, &rows);
             again.newest.remove(0);
             again.position = state(3);
             history.reads.push(again);
@@ -51,7 +51,7 @@ pub(crate) fn sample(check: Check) -> Sample {
         }
         Check::MonotonicReads => {
             history.reads[2].session = Some(5);
-            let late = read(Asked::Anything, 9, &rows[..2]);
+            let late = read(Freshness::Anything, 9, &rows[..2]);
             history.reads.push(Read {
                 session: Some(5),
                 ..late

@@ -19,7 +19,7 @@ use std::fmt;
 use tidemark_protocol::Position;
 
 use super::Violation;
-use crate::{Entry, Fate, History, Moment};
+use crate::{Entry, History, Moment, Outcome};
 
 /// What a session is promised.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -54,14 +54,14 @@ impl fmt::Display for Guarantee {
 
 /// The state that a request read or wrote, as a position and a row number. Either may be unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Reach {
+pub struct Progress {
     /// The state.
     pub position: Option<Position>,
     /// The highest row number.
     pub place: Option<u64>,
 }
 
-impl Reach {
+impl Progress {
     /// Raises each field to that of `other`, if that is newer.
     fn extend(&mut self, other: &Self) {
         self.place = self.place.max(other.place);
@@ -83,7 +83,7 @@ impl Reach {
     }
 }
 
-impl fmt::Display for Reach {
+impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.place {
             Some(place) => write!(f, "place {place}")?,
@@ -107,7 +107,7 @@ struct Request {
     invoked: Moment,
     /// When the successful response arrived. `None` if none did.
     known: Option<Moment>,
-    reach: Reach,
+    reach: Progress,
 }
 
 /// Returns all violations of session guarantees. `rows` is the final table, ordered by row number.
@@ -128,7 +128,7 @@ pub fn broken_guarantees(history: &History, rows: &[Entry]) -> Vec<Violation> {
             ),
         ] {
             for (first, guarantee) in [writes, reads].into_iter().zip(guarantees) {
-                let known = Known::of(first);
+                let known = Timeline::of(first);
                 let violations = then.iter().filter_map(|request| {
                     let from = known.before(request.invoked)?;
                     let to = request.reach;
@@ -155,13 +155,13 @@ fn sessions(history: &History, rows: &[Entry]) -> BTreeMap<u32, Session> {
         };
         let place = places.get(&write.value).copied();
         let (known, reach) = match &write.fate {
-            Fate::Committed(told) => {
-                let (position, place) = (told.position, place.or(told.place));
-                (Some(write.returned), Reach { position, place })
+            Outcome::Committed(ack) => {
+                let (position, place) = (ack.position, place.or(ack.place));
+                (Some(write.returned), Progress { position, place })
             }
-            Fate::Failed | Fate::Unknown => {
+            Outcome::Failed | Outcome::Unknown => {
                 let position = None;
-                (None, Reach { position, place })
+                (None, Progress { position, place })
             }
         };
         let invoked = write.invoked;
@@ -173,7 +173,7 @@ fn sessions(history: &History, rows: &[Entry]) -> BTreeMap<u32, Session> {
     }
     for read in &history.reads {
         let Some(number) = read.session else { continue };
-        let reach = Reach {
+        let reach = Progress {
             position: Some(read.position),
             place: Some(read.rows()),
         };
@@ -187,14 +187,14 @@ fn sessions(history: &History, rows: &[Entry]) -> BTreeMap<u32, Session> {
 }
 
 /// The newest state that a session had seen at the time of each response.
-struct Known(Vec<(Moment, Reach)>);
+struct Timeline(Vec<(Moment, Progress)>);
 
-impl Known {
+impl Timeline {
     fn of(requests: &[Request]) -> Self {
         let answered = |request: &Request| Some((request.known?, request.reach));
         let mut answers: Vec<_> = requests.iter().filter_map(answered).collect();
         answers.sort_by_key(|(known, _)| *known);
-        let mut all = Reach::default();
+        let mut all = Progress::default();
         for (_, reach) in &mut answers {
             all.extend(reach);
             *reach = all;
@@ -202,7 +202,7 @@ impl Known {
         Self(answers)
     }
 
-    fn before(&self, moment: Moment) -> Option<Reach> {
+    fn before(&self, moment: Moment) -> Option<Progress> {
         let before = self.0.partition_point(|(known, _)| *known < moment);
         Some(self.0[before.checked_sub(1)?].1)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidemark_protocol::{Epoch, Seq, StateChecksum};
 
 use super::*;
-use crate::{Acknowledgement, Asked, Fate, History, Read, Write};
+use crate::{Acknowledgement, Freshness, History, Outcome, Read, Write};
 
 /// `seq` of the state without rows.
 const BASE: u64 = 7;
@@ -23,8 +23,8 @@ pub(crate) fn state(rows: u64) -> Position {
     }
 }
 
-pub(crate) fn told(place: u64) -> Fate {
-    Fate::Committed(Acknowledgement {
+pub(crate) fn told(place: u64) -> Outcome {
+    Outcome::Committed(Acknowledgement {
         place: Some(place),
         position: Some(state(place)),
         node: "1".to_owned(),
@@ -33,7 +33,7 @@ pub(crate) fn told(place: u64) -> Fate {
 }
 
 /// A write that was sent at `from` and returned at `to`, in milliseconds.
-pub(crate) fn write(value: u64, from: u64, to: u64, fate: Fate) -> Write {
+pub(crate) fn write(value: u64, from: u64, to: u64, fate: Outcome) -> Write {
     Write {
         value,
         request: None,
@@ -46,7 +46,7 @@ pub(crate) fn write(value: u64, from: u64, to: u64, fate: Fate) -> Write {
 }
 
 /// A read of the state with these rows.
-pub(crate) fn read(asked: Asked, from: u64, rows: &[Entry]) -> Read {
+pub(crate) fn read(asked: Freshness, from: u64, rows: &[Entry]) -> Read {
     let mut newest = rows.to_vec();
     newest.reverse();
     Read {
@@ -77,16 +77,16 @@ pub(crate) fn sound() -> (History, Vec<Entry>) {
             write(10, 0, 1, told(1)),
             write(20, 2, 5, told(2)),
             write(30, 3, 6, told(3)),
-            write(40, 3, 4, Fate::Failed),
-            write(50, 3, 4, Fate::Unknown),
-            write(60, 3, 4, Fate::Unknown),
+            write(40, 3, 4, Outcome::Failed),
+            write(50, 3, 4, Outcome::Unknown),
+            write(60, 3, 4, Outcome::Unknown),
         ],
         reads: vec![
-            read(Asked::Anything, 9, &[]),
-            read(Asked::Everything, 3, &rows[..1]),
-            read(Asked::Everything, 7, &rows[..3]),
-            read(Asked::From(state(2)), 7, &rows[..2]),
-            read(Asked::Anything, 7, &rows),
+            read(Freshness::Anything, 9, &[]),
+            read(Freshness::Everything, 3, &rows[..1]),
+            read(Freshness::Everything, 7, &rows[..3]),
+            read(Freshness::From(state(2)), 7, &rows[..2]),
+            read(Freshness::Anything, 7, &rows),
         ],
         ..History::default()
     };
@@ -242,7 +242,7 @@ fn numbers_of_refused_proposals_may_be_missing() {
             }
         };
         for write in &mut history.writes {
-            if let Fate::Committed(told) = &mut write.fate {
+            if let Outcome::Committed(told) = &mut write.fate {
                 told.position.iter_mut().for_each(later);
             }
         }
@@ -324,7 +324,9 @@ fn read_of_what_nobody_had_sent_is_found() {
 #[test]
 fn strong_read_of_less_than_was_shown_is_found() {
     let found = found(|history, rows| {
-        history.reads.push(read(Asked::Everything, 9, &rows[..3]));
+        history
+            .reads
+            .push(read(Freshness::Everything, 9, &rows[..3]));
     });
     let violation = Violation::Backwards {
         node: "2".to_owned(),
@@ -334,8 +336,10 @@ fn strong_read_of_less_than_was_shown_is_found() {
     assert_eq!(found, [violation]);
     // A plain read is promised what was acknowledged, and no more.
     let found = self::found(|history, rows| {
-        history.reads.push(read(Asked::Acknowledged, 9, &rows[..3]));
-        history.reads[2].asked = Asked::Acknowledged;
+        history
+            .reads
+            .push(read(Freshness::Acknowledged, 9, &rows[..3]));
+        history.reads[2].asked = Freshness::Acknowledged;
     });
     assert_eq!(found, []);
 }
@@ -344,7 +348,7 @@ fn strong_read_of_less_than_was_shown_is_found() {
 fn plain_read_without_an_acknowledged_write_is_found() {
     let found = found(|history, _| {
         history.reads[1].invoked = at(6);
-        history.reads[1].asked = Asked::Acknowledged;
+        history.reads[1].asked = Freshness::Acknowledged;
     });
     let violation = Violation::Stale {
         node: "2".to_owned(),
@@ -356,7 +360,7 @@ fn plain_read_without_an_acknowledged_write_is_found() {
 
 #[test]
 fn answer_from_before_the_bookmark_is_found() {
-    let found = found(|history, _| history.reads[3].asked = Asked::From(state(3)));
+    let found = found(|history, _| history.reads[3].asked = Freshness::From(state(3)));
     let violation = Violation::Behind {
         node: "2".to_owned(),
         asked: state(3),
@@ -377,7 +381,7 @@ fn strong_read_without_an_acknowledged_write_is_found() {
 }
 
 /// A violation of `guarantee` by session 5, which observed `from` and then `to`.
-fn broken(guarantee: Guarantee, from: Reach, to: Reach) -> Violation {
+fn broken(guarantee: Guarantee, from: Progress, to: Progress) -> Violation {
     let session = 5;
     Violation::Session {
         guarantee,
@@ -388,19 +392,19 @@ fn broken(guarantee: Guarantee, from: Reach, to: Reach) -> Violation {
 }
 
 /// The state that has `rows` rows, both as a position and as a row number.
-fn reach(rows: u64) -> Reach {
-    Reach {
+fn reach(rows: u64) -> Progress {
+    Progress {
         position: Some(state(rows)),
         place: Some(rows),
     }
 }
 
 /// An acknowledgement without a row number, whose position is that of the state with `rows` rows.
-pub(crate) fn told_state(rows: u64) -> Fate {
-    let Fate::Committed(told) = told(rows) else {
+pub(crate) fn told_state(rows: u64) -> Outcome {
+    let Outcome::Committed(told) = told(rows) else {
         unreachable!("an acknowledgement")
     };
-    Fate::Committed(Acknowledgement {
+    Outcome::Committed(Acknowledgement {
         place: None,
         ..told
     })
@@ -416,7 +420,7 @@ fn session_with_its_guarantees_passes() {
         history.writes[1].session = Some(5); // 20 at place 2, known at 5
         history.writes[2].session = Some(5); // 30 at place 3, known at 6: two at once
         history.reads[2].session = Some(5); // 3 rows, from 7 to 8
-        let late = read(Asked::Anything, 9, rows);
+        let late = read(Freshness::Anything, 9, rows);
         history.reads.push(Read {
             session: Some(5),
             ..late
@@ -463,7 +467,7 @@ fn session_whose_writes_change_their_order_is_found() {
         history.writes[0].fate = told_state(3);
         history.writes[1].session = Some(5);
     });
-    let first = Reach {
+    let first = Progress {
         place: Some(1),
         ..reach(3)
     };
@@ -477,9 +481,9 @@ fn session_whose_writes_change_their_order_is_found() {
         history.writes[1].session = Some(5);
         history.writes[1].invoked = at(7);
         history.writes[1].returned = at(8);
-        history.writes[1].fate = Fate::Unknown;
+        history.writes[1].fate = Outcome::Unknown;
     });
-    let doubtful = Reach {
+    let doubtful = Progress {
         position: None,
         place: Some(2),
     };
@@ -505,7 +509,7 @@ fn session_whose_write_precedes_what_it_has_read_is_found() {
         });
     });
     let guarantee = Guarantee::WritesFollowReads;
-    let to = Reach {
+    let to = Progress {
         place: Some(5),
         ..reach(4)
     };

@@ -10,7 +10,7 @@ fn found(spoil: impl FnOnce(&mut History, &mut Vec<Entry>)) -> Vec<Contradiction
     spoil(&mut history, &mut rows);
     // Falsify the reported row numbers and positions, which this checker must not use.
     for write in &mut history.writes {
-        if let Fate::Committed(told) = &mut write.fate {
+        if let Outcome::Committed(told) = &mut write.fate {
             told.place = told.place.map(|place| 1000 - place);
             told.position = None;
         }
@@ -97,7 +97,9 @@ fn strong_read_that_misses_what_was_acknowledged_or_shown_is_found() {
     let acknowledged = found(|history, _| history.reads[1].invoked = at(6));
     assert_eq!(acknowledged, [stale(1, 2)]);
     let shown = found(|history, rows| {
-        history.reads.push(read(Asked::Everything, 9, &rows[..3]));
+        history
+            .reads
+            .push(read(Freshness::Everything, 9, &rows[..3]));
     });
     assert_eq!(shown, [stale(3, 4)]);
 }
@@ -117,7 +119,7 @@ fn session_that_goes_back_is_found() {
     assert_eq!(own, [broken(Guarantee::ReadYourWrites, 3, 2)]);
     let reads = found(|history, rows| {
         history.reads[2].session = Some(5);
-        let mut late = read(Asked::Anything, 9, &rows[..2]);
+        let mut late = read(Freshness::Anything, 9, &rows[..2]);
         late.session = Some(5);
         history.reads.push(late);
     });
@@ -126,7 +128,7 @@ fn session_that_goes_back_is_found() {
         history.writes[2].session = Some(5);
         history.writes[1].session = Some(5);
         history.writes[1].invoked = at(7);
-        history.writes[1].fate = Fate::Unknown;
+        history.writes[1].fate = Outcome::Unknown;
     });
     assert!(writes.contains(&broken(Guarantee::MonotonicWrites, 3, 2)));
     let follow = found(|history, _| {

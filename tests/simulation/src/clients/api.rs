@@ -35,7 +35,7 @@ const DISK_FAULTS: [&str; 5] = [
 ];
 
 /// Error texts with which a leader rejects work because a disk is full.
-const NO_ROOM: [&str; 2] = ["full: the disk of voter", "full: the leader's history"];
+const DISK_FULL: [&str; 2] = ["full: the disk of voter", "full: the leader's history"];
 
 /// An HTTP client for the nodes. Clones share connections.
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ pub(super) struct Answer {
 
 /// Why a request failed.
 #[derive(Debug)]
-pub(super) enum Refusal {
+pub(super) enum ApiError {
     /// No connection could be made.
     Nobody,
     /// The response was lost or truncated.
@@ -81,43 +81,43 @@ impl Api {
         Self(HttpClient::new(connector, options))
     }
 
-    pub(super) async fn ask(&self, host: &str, ask: ApiRequest) -> Result<Answer, Refusal> {
-        let patience = ask.deadline + GRACE;
+    pub(super) async fn ask(&self, host: &str, ask: ApiRequest) -> Result<Answer, ApiError> {
+        let timeout = ask.deadline + GRACE;
         let answer = self
             .0
-            .exchange(ask.to(host), patience, ANSWER_BYTES_MAX)
+            .exchange(ask.to(host), timeout, ANSWER_BYTES_MAX)
             .await;
         let answer = answer.map_err(|error| {
             if error.is_connect() {
-                Refusal::Nobody
+                ApiError::Nobody
             } else {
-                Refusal::Silence
+                ApiError::Silence
             }
         })?;
         let (head, body) = answer.into_parts();
-        Self::judge(head, &body)
+        Self::classify(head, &body)
     }
 
     /// Opens a stream of server-sent events.
-    pub(super) async fn open(&self, host: &str, ask: ApiRequest) -> Result<Messages, Refusal> {
+    pub(super) async fn open(&self, host: &str, ask: ApiRequest) -> Result<Messages, ApiError> {
         let answer = self
             .0
             .send(ask.header("accept", "text/event-stream").to(host))
             .await;
-        let (head, body) = answer.map_err(|_| Refusal::Silence)?.into_parts();
+        let (head, body) = answer.map_err(|_| ApiError::Silence)?.into_parts();
         if head.status == StatusCode::OK {
             return Ok(Messages {
                 body,
                 unread: Vec::new(),
             });
         }
-        let body = body.collect().await.map_err(|_| Refusal::Silence)?;
-        Err(Self::judge(head, &body.to_bytes())
+        let body = body.collect().await.map_err(|_| ApiError::Silence)?;
+        Err(Self::classify(head, &body.to_bytes())
             .err()
             .expect("no success"))
     }
 
-    fn judge(head: hyper::http::response::Parts, body: &[u8]) -> Result<Answer, Refusal> {
+    fn classify(head: hyper::http::response::Parts, body: &[u8]) -> Result<Answer, ApiError> {
         let kind = head.headers.get(headers::FAILURE);
         let kind = kind.and_then(|kind| {
             let mut kinds = FailureKind::ALL.into_iter();
@@ -125,19 +125,19 @@ impl Api {
         });
         let text = String::from_utf8_lossy(body);
         match kind {
-            Some(FailureKind::Internal) if is_disk_fault(&text) => Err(Refusal::Silence),
+            Some(FailureKind::Internal) if is_disk_fault(&text) => Err(ApiError::Silence),
             // The leader has refused a write or a branch, which may be retried when disk space is free.
-            Some(FailureKind::Sql) if NO_ROOM.iter().any(|it| text.contains(it)) => {
-                Err(Refusal::Failed(FailureKind::Unavailable, text.into_owned()))
-            }
-            Some(kind) => Err(Refusal::Failed(kind, text.into_owned())),
+            Some(FailureKind::Sql) if DISK_FULL.iter().any(|it| text.contains(it)) => Err(
+                ApiError::Failed(FailureKind::Unavailable, text.into_owned()),
+            ),
+            Some(kind) => Err(ApiError::Failed(kind, text.into_owned())),
             None if head.status == StatusCode::OK => {
                 let json = serde_json::from_slice(body);
-                let json = json.map_err(|error| Refusal::Strange(format!("{error}: {text}")))?;
+                let json = json.map_err(|error| ApiError::Strange(format!("{error}: {text}")))?;
                 let headers = head.headers;
                 Ok(Answer { headers, json })
             }
-            None => Err(Refusal::Strange(format!("{}: {text}", head.status))),
+            None => Err(ApiError::Strange(format!("{}: {text}", head.status))),
         }
     }
 }
@@ -149,7 +149,7 @@ pub(super) struct Messages {
 }
 
 impl Messages {
-    pub(super) async fn next(&mut self) -> Result<Value, Refusal> {
+    pub(super) async fn next(&mut self) -> Result<Value, ApiError> {
         loop {
             let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') else {
                 let frame = self
@@ -157,16 +157,16 @@ impl Messages {
                     .frame()
                     .await
                     .and_then(Result::ok)
-                    .ok_or(Refusal::Silence)?;
+                    .ok_or(ApiError::Silence)?;
                 self.unread.extend(frame.into_data().unwrap_or_default());
                 continue;
             };
             let line: Vec<u8> = self.unread.drain(..=end).collect();
             if let Some(data) = line.strip_prefix(b"data:") {
                 let message: Value = serde_json::from_slice(data)
-                    .map_err(|error| Refusal::Strange(error.to_string()))?;
+                    .map_err(|error| ApiError::Strange(error.to_string()))?;
                 return match message["kind"].as_str().and_then(FailureKind::from_name) {
-                    Some(kind) => Err(Refusal::Failed(kind, message.to_string())),
+                    Some(kind) => Err(ApiError::Failed(kind, message.to_string())),
                     None => Ok(message),
                 };
             }

@@ -6,14 +6,14 @@ use tidemark_protocol::RequestId;
 use tokio::time::{Instant, sleep};
 
 use super::api::{Api, ApiRequest};
-use super::{DATABASE, LOOK_EVERY, Phase, Table};
+use super::{DATABASE, POLL_INTERVAL, Phase, Workload};
 
 /// The longest time between two acknowledged writes. An election takes about a second, and may need a second round.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// The deadline of a write. It outlasts the fault, so only the replica can end the wait for a leader that hangs.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(30);
 
-impl Table {
+impl Workload {
     /// Fails if a write fails, or waits too long for the next leader.
     pub(super) async fn time_the_failovers(&self, api: &Api) -> Result<(), String> {
         let (_, host) = self.layout.replicas().next().ok_or("there is no replica")?;
@@ -24,7 +24,7 @@ impl Table {
             let insert = ApiRequest::query(DATABASE, "INSERT INTO entries (value) VALUES (?)");
             let id = RequestId::new(uuid::Builder::from_u128(value.into()).into_uuid());
             let sent = Instant::now();
-            let answer = api.ask(&host, insert.value(value).named(id).within(PATIENCE));
+            let answer = api.ask(&host, insert.value(value).named(id).within(DEADLINE));
             answer
                 .await
                 .map_err(|refusal| format!("write {value}: {refusal:?}"))?;
@@ -32,7 +32,7 @@ impl Table {
             if waited > SILENCE_MAX {
                 return Err(format!("write {value} waited for {waited:?}"));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

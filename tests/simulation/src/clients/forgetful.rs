@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::api::{Api, ApiRequest};
-use super::{DATABASE, Table};
+use super::{DATABASE, Workload};
 
 /// The documented delay that the first abandoned transaction causes a write. It halves for each next one, down to `LEAST`.
 const FIRST: Duration = Duration::from_secs(5);
@@ -17,11 +17,11 @@ const LEAST: Duration = Duration::from_millis(300);
 /// Tolerance for network latency, and for the 100 ms interval of the check for blocking transactions.
 const SLACK: Duration = Duration::from_millis(700);
 /// The request deadline, longer than all the delays together.
-const PATIENCE: Duration = Duration::from_secs(115);
+const DEADLINE: Duration = Duration::from_secs(115);
 
-impl Table {
+impl Workload {
     /// Fails if a write waits longer than documented, or if an abandoned transaction leaves a row.
-    pub(super) async fn count_the_cost(
+    pub(super) async fn check_write_delays(
         &self,
         api: &Api,
         random: &mut fastrand::Rng,
@@ -37,7 +37,7 @@ impl Table {
                 let insert = format!("INSERT INTO entries (value) VALUES ({value})");
                 let requests = [execute("BEGIN IMMEDIATE".to_owned()), execute(insert)];
                 let ask = ApiRequest::pipeline(DATABASE, json!({ "requests": requests }));
-                let answer = api.ask(&host, ask.within(PATIENCE)).await;
+                let answer = api.ask(&host, ask.within(DEADLINE)).await;
                 let answer = answer.map_err(|refusal| format!("{host}: {refusal:?}"))?;
                 // Only the first client's signal is needed, so a full channel is fine.
                 let _ = begun.try_send(());
@@ -61,7 +61,7 @@ impl Table {
             let insert = ApiRequest::query(DATABASE, "INSERT INTO entries (value) VALUES (?)");
             let name = RequestId::new(uuid::Builder::from_u128(value.into()).into_uuid());
             let sent = Instant::now();
-            let insert = insert.value(value).named(name).within(PATIENCE);
+            let insert = insert.value(value).named(name).within(DEADLINE);
             let answer = api.ask(&host, insert).await;
             answer.map_err(|refusal| format!("a write at {host}: {refusal:?}"))?;
             let waited = sent.elapsed();

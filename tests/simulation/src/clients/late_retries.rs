@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 use tidemark_protocol::{FailureKind, RequestId};
 use tokio::time::sleep;
 
-use super::api::{Answer, Api, ApiRequest, Refusal};
-use super::{LOOK_EVERY, Table};
+use super::api::{Answer, Api, ApiError, ApiRequest};
+use super::{POLL_INTERVAL, Workload};
 
 /// How many recent operations are kept as candidates for a late retry.
-const REMEMBERED: usize = 30;
+const RECENT_MAX: usize = 30;
 const TABLE: &str = "CREATE TABLE t(value INTEGER NOT NULL)";
 const VALUES: &str = "SELECT rowid AS place, value FROM t ORDER BY rowid";
 
@@ -33,7 +33,7 @@ enum Kind {
 }
 
 /// An operation that has succeeded.
-struct Done {
+struct PastOperation {
     kind: Kind,
     request: ApiRequest,
     answer: Value,
@@ -59,14 +59,14 @@ enum Stop {
 }
 
 struct Retrier<'a> {
-    table: &'a Table,
+    table: &'a Workload,
     api: &'a Api,
     random: &'a mut fastrand::Rng,
     name: String,
     living: Option<Expected>,
     /// The database of this name that was deleted last, unless it was undeleted.
     deleted: Option<Expected>,
-    done: Vec<Done>,
+    done: Vec<PastOperation>,
 }
 
 /// The workload of a client with a private database.
@@ -76,7 +76,7 @@ pub(super) enum Work {
     TimeTravel,
 }
 
-impl Table {
+impl Workload {
     pub(super) async fn work_alone(
         self: Arc<Self>,
         work: Work,
@@ -233,7 +233,7 @@ impl Retrier<'_> {
         let id = uuid::Builder::from_u128(self.random.u128(1..)).into_uuid();
         let request = request.named(RequestId::new(id));
         let answer = match self.settle(&request).await? {
-            Ok(answer) => essence(kind, &answer),
+            Ok(answer) => stable_part(kind, &answer),
             Err((failure, text)) if may_refuse(kind, failure, &text) => {
                 self.table
                     .monitor
@@ -243,10 +243,10 @@ impl Retrier<'_> {
             Err((failure, text)) => return Err(refused(&request, failure, &text)),
         };
         self.table.monitor.note(&format!("{request} is done"));
-        if self.done.len() == REMEMBERED {
+        if self.done.len() == RECENT_MAX {
             self.done.remove(0);
         }
-        self.done.push(Done {
+        self.done.push(PastOperation {
             kind,
             request,
             answer: answer.clone(),
@@ -262,7 +262,7 @@ impl Retrier<'_> {
         }
         let at = self.random.usize(..self.done.len());
         let again = self.settle(&self.done[at].request.clone()).await?;
-        let Done {
+        let PastOperation {
             kind,
             request,
             answer,
@@ -272,7 +272,7 @@ impl Retrier<'_> {
         let is_forgotten = matches!(kind, Kind::Write | Kind::Restore)
             && self.living.as_ref().map(|it| &it.uuid) != uuid.as_ref();
         match again {
-            Ok(again) if essence(*kind, &again) == *answer => {
+            Ok(again) if stable_part(*kind, &again) == *answer => {
                 self.table.monitor.note(&format!("{request} is repeated"));
                 Ok(())
             }
@@ -327,14 +327,14 @@ impl Retrier<'_> {
             let host = self.any_host();
             match self.api.ask(&host, request.clone()).await {
                 Ok(answer) => return Ok(Ok(answer)),
-                Err(Refusal::Failed(kind, text)) if !kind.retryable() => {
+                Err(ApiError::Failed(kind, text)) if !kind.retryable() => {
                     return Ok(Err((kind, text)));
                 }
-                Err(Refusal::Strange(text)) => {
+                Err(ApiError::Strange(text)) => {
                     return Err(Stop::Violation(format!("{request}: {text}")));
                 }
-                Err(Refusal::Failed(..) | Refusal::Nobody | Refusal::Silence) => {
-                    sleep(LOOK_EVERY).await
+                Err(ApiError::Failed(..) | ApiError::Nobody | ApiError::Silence) => {
+                    sleep(POLL_INTERVAL).await
                 }
             }
         }
@@ -358,7 +358,7 @@ impl Retrier<'_> {
 }
 
 /// Returns the part of an answer that every try must get.
-fn essence(kind: Kind, answer: &Answer) -> Value {
+fn stable_part(kind: Kind, answer: &Answer) -> Value {
     let result = &answer.json["result"];
     match kind {
         Kind::Create | Kind::Edit | Kind::Delete => result.clone(),

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tidemark_checker::{Asked, Entry, History, Recorder, Summary, check, check_values};
+use tidemark_checker::{Entry, Freshness, History, Recorder, Summary, check, check_values};
 use tidemark_protocol::{Bookmark, RequestId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,12 +42,12 @@ const READERS: u32 = 2;
 /// Clients whose transactions stay open between requests.
 const TRANSACTORS: u32 = 2;
 /// The timeout for the cluster's startup.
-const BEGINNING_MAX: Duration = Duration::from_secs(60);
+const STARTUP_MAX: Duration = Duration::from_secs(60);
 /// The time in which a healed cluster must make progress, finish pending requests, and converge.
 const PROGRESS_MAX: Duration = Duration::from_secs(60);
 /// How many writes, and how many reads, count as progress.
 const PROGRESS: usize = 10;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Most violations that are shown.
 const SHOWN_MAX: usize = 10;
 
@@ -67,7 +67,7 @@ pub(crate) enum Phase {
 
 /// What the clients of a run share with the main loop of the simulation.
 #[derive(Debug)]
-pub(crate) struct Table {
+pub(crate) struct Workload {
     pub(crate) layout: Layout,
     pub(crate) rest: Duration,
     /// The number of clients that never commit. If nonzero, only their effect is checked, and no faults are injected.
@@ -86,7 +86,7 @@ pub(crate) struct Table {
     pub(crate) summary: std::sync::Mutex<Option<Summary>>,
 }
 
-impl Table {
+impl Workload {
     pub(crate) fn phase(&self) -> Phase {
         match self.phase.load(Ordering::Relaxed) {
             0 => Phase::Beginning,
@@ -103,18 +103,18 @@ impl Table {
 
     /// Runs the whole workload, from creating the table to checking the history.
     pub(crate) async fn run(self: Arc<Self>) {
-        if let Err(violation) = Arc::clone(&self).conduct().await {
+        if let Err(violation) = Arc::clone(&self).run_phases().await {
             self.monitor.violate(&violation);
         }
         self.enter(Phase::Done);
     }
 
-    async fn conduct(self: Arc<Self>) -> Result<(), String> {
+    async fn run_phases(self: Arc<Self>) -> Result<(), String> {
         let mut random = fastrand::Rng::with_seed(self.seed ^ 0x636c_6965_6e74_7300);
         let api = Api::new();
         self.make_the_table(DATABASE, &api, &mut random).await?;
         if self.forgetful > 0 {
-            return self.count_the_cost(&api, &mut random).await;
+            return self.check_write_delays(&api, &mut random).await;
         }
         if self.failovers {
             return self.time_the_failovers(&api).await;
@@ -125,7 +125,7 @@ impl Table {
             if number < WRITERS {
                 clients.spawn(write(worker));
             } else if number < WRITERS + SESSIONS {
-                clients.spawn(converse(worker));
+                clients.spawn(run_session(worker));
             } else if number < WRITERS + SESSIONS + READERS {
                 clients.spawn(read(worker));
             } else {
@@ -157,7 +157,7 @@ impl Table {
             if let Some(ended) = clients.try_join_next() {
                 return Err(format!("a client ended early: {ended:?}"));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         let recorder = &self.recorder;
         let (writes, reads) = (recorder.acknowledged(), recorder.answered());
@@ -192,7 +192,7 @@ impl Table {
         api: &Api,
         random: &mut fastrand::Rng,
     ) -> Result<(), String> {
-        let until = Instant::now() + BEGINNING_MAX;
+        let until = Instant::now() + STARTUP_MAX;
         let create = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
         let table = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
         let sql = [TABLE, if random.bool() { PADDING } else { "" }].concat();
@@ -213,7 +213,7 @@ impl Table {
                 Err(refusal) if Instant::now() > until => {
                     return Err(format!("the cluster did not begin: {refusal:?}"));
                 }
-                Err(_) => sleep(LOOK_EVERY).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -251,7 +251,7 @@ impl Table {
                 None => rows = Some(own),
             }
         }
-        sound(&history, &rows.unwrap_or_default())
+        run_checkers(&history, &rows.unwrap_or_default())
     }
 
     fn positions(&self) -> String {
@@ -267,10 +267,10 @@ impl Table {
 }
 
 /// Fails if the history contradicts the final rows.
-fn sound(history: &History, rows: &[Entry]) -> Result<(), String> {
-    let told = check(history, rows).into_iter().map(|one| one.to_string());
+fn run_checkers(history: &History, rows: &[Entry]) -> Result<(), String> {
+    let found = check(history, rows).into_iter().map(|one| one.to_string());
     let values = check_values(history, rows).into_iter();
-    let violations: Vec<_> = told.chain(values.map(|one| one.to_string())).collect();
+    let violations: Vec<_> = found.chain(values.map(|one| one.to_string())).collect();
     if violations.is_empty() {
         return Ok(());
     }
@@ -288,7 +288,7 @@ async fn until(what: &str, done: impl Fn() -> bool) -> Result<(), String> {
         if Instant::now() > late {
             return Err(format!("no {what} within {PROGRESS_MAX:?}"));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -309,7 +309,7 @@ async fn transact(mut worker: Worker) {
 }
 
 /// A session: reads and writes, each with the newest bookmark before it.
-async fn converse(mut worker: Worker) {
+async fn run_session(mut worker: Worker) {
     let mut newest: Option<Bookmark> = None;
     while !worker.stopped() {
         let start = newest.map_or("first-unconstrained".to_owned(), |newest| {
@@ -318,7 +318,9 @@ async fn converse(mut worker: Worker) {
         let reached = if worker.random.u32(..4) == 0 {
             worker.write(Some(&start)).await
         } else {
-            let asked = newest.map_or(Asked::Anything, |newest| Asked::From(newest.claimed()));
+            let asked = newest.map_or(Freshness::Anything, |newest| {
+                Freshness::From(newest.claimed())
+            });
             worker.read(Some(&start), asked, true).await
         };
         newest = reached.or(newest);
@@ -330,10 +332,10 @@ async fn converse(mut worker: Worker) {
 async fn read(mut worker: Worker) {
     while !worker.stopped() {
         let (start, asked) = match worker.random.u32(..4) {
-            0 => (Some("first-unconstrained"), Asked::Anything),
-            1 => (Some("first-primary"), Asked::Everything),
-            2 => (Some("linearizable"), Asked::Everything),
-            _ => (None, Asked::Acknowledged),
+            0 => (Some("first-unconstrained"), Freshness::Anything),
+            1 => (Some("first-primary"), Freshness::Everything),
+            2 => (Some("linearizable"), Freshness::Everything),
+            _ => (None, Freshness::Acknowledged),
         };
         worker.read(start, asked, false).await;
         worker.rest().await;
@@ -345,7 +347,7 @@ async fn read_bounded(mut worker: Worker) {
     worker.use_only_replicas();
     while !worker.stopped() {
         worker
-            .read(Some("bounded"), Asked::Acknowledged, false)
+            .read(Some("bounded"), Freshness::Acknowledged, false)
             .await;
         worker.rest().await;
     }

@@ -7,15 +7,15 @@ use std::time::Duration;
 use tidemark_protocol::FailureKind;
 use tokio::time::{Instant, sleep};
 
-use super::api::{Api, ApiRequest, Refusal};
-use super::{DATABASE, LOOK_EVERY, PROGRESS_MAX, Table};
+use super::api::{Api, ApiError, ApiRequest};
+use super::{DATABASE, POLL_INTERVAL, PROGRESS_MAX, Workload};
 
 /// Only a few database names, so that cells often compete for one.
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// Makes a database large enough to evict another from a replica with a small disk budget.
 const FILL: &str = "CREATE TABLE IF NOT EXISTS t AS SELECT zeroblob(100000) AS bytes";
 
-impl Table {
+impl Workload {
     /// Moves a database again and again, and cancels some of the moves.
     pub(super) async fn keep_moving(
         self: Arc<Self>,
@@ -68,7 +68,7 @@ impl Table {
                     last if Instant::now() > late => {
                         return Err(format!("no move to cell {cell} ends: {last:?}"));
                     }
-                    _ => sleep(LOOK_EVERY).await,
+                    _ => sleep(POLL_INTERVAL).await,
                 }
             }
         }
@@ -86,8 +86,8 @@ impl Table {
         let what = format!("{host}, {request}");
         match api.ask(&host, request).await {
             Ok(_) => self.monitor.note(&what),
-            Err(Refusal::Nobody | Refusal::Silence) => {}
-            Err(Refusal::Failed(kind, _)) if kind.retryable() || usual.contains(&kind) => {}
+            Err(ApiError::Nobody | ApiError::Silence) => {}
+            Err(ApiError::Failed(kind, _)) if kind.retryable() || usual.contains(&kind) => {}
             Err(refusal) => self.monitor.violate(&format!("{what}: {refusal:?}")),
         }
     }

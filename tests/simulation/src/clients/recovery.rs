@@ -21,8 +21,8 @@ use tidemark_net::ClusterSecret;
 use tidemark_protocol::CellId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::api::{Api, ApiRequest, Refusal};
-use super::{ALL, LOOK_EVERY, PROGRESS_MAX, Table, until};
+use super::api::{Api, ApiError, ApiRequest};
+use super::{ALL, POLL_INTERVAL, PROGRESS_MAX, Workload, until};
 use crate::machines::Machines;
 use crate::node::{SECRET, url};
 use crate::world::net::SimConnector;
@@ -35,7 +35,7 @@ const FAULTS_MAX: Duration = Duration::from_secs(10);
 const OPERATION_WAIT: Duration = Duration::from_secs(15);
 
 struct Recovery<'a> {
-    table: &'a Table,
+    table: &'a Workload,
     machines: &'a Machines,
     api: &'a Api,
     /// Sends requests with the cluster secret.
@@ -45,7 +45,7 @@ struct Recovery<'a> {
     is_over: AtomicBool,
 }
 
-impl Table {
+impl Workload {
     pub(super) async fn recover_a_cell(
         &self,
         machines: &Machines,
@@ -113,8 +113,8 @@ impl Recovery<'_> {
     async fn query(&self, host: &str, sql: &str) -> Result<Option<BTreeSet<u64>>, String> {
         match self.api.ask(host, ApiRequest::query(LEDGER, sql)).await {
             Ok(answer) => Ok(Some(answer.rows()?.iter().map(|it| it.place).collect())),
-            Err(Refusal::Nobody | Refusal::Silence) => Ok(None),
-            Err(Refusal::Failed(kind, _)) if kind.retryable() => Ok(None),
+            Err(ApiError::Nobody | ApiError::Silence) => Ok(None),
+            Err(ApiError::Failed(kind, _)) if kind.retryable() => Ok(None),
             Err(refusal) => Err(format!("{host}, {sql}: {refusal:?}")),
         }
     }
@@ -148,7 +148,7 @@ impl Recovery<'_> {
                     (false, 0) => return Ok(()),
                     (false, _) => return Err(format!("{progress:?}")),
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         self.under_faults("drain the cell", drain).await?;
@@ -316,7 +316,7 @@ async fn repeat<T>(what: &str, step: impl AsyncFn() -> Result<T, String>) -> Res
             Ok(done) => return Ok(done),
             Err(error) => last = error,
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(format!("cannot {what} within {PROGRESS_MAX:?}: {last}"))
 }

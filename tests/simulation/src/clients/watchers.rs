@@ -14,27 +14,27 @@ use tidemark_protocol::FailureKind;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::api::{Api, ApiRequest, Refusal, is_disk_fault};
-use super::{ALL, LOOK_EVERY, Table};
+use super::api::{Api, ApiError, ApiRequest, is_disk_fault};
+use super::{ALL, POLL_INTERVAL, Workload};
 
 pub(super) const WATCHED: &str = "watched";
 const CONSUMERS: usize = 2;
 /// The number of different keys.
 const PLACES: u64 = 30;
 /// A client switches nodes after this long without a message.
-const PATIENCE: Duration = Duration::from_secs(8);
+const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 type Rows = BTreeMap<u64, u64>;
 
 pub(super) struct Watchers {
-    table: Arc<Table>,
+    table: Arc<Workload>,
     api: Api,
-    seen: Mutex<Seen>,
+    seen: Mutex<Observations>,
 }
 
 /// The observations of all clients. Bookmarks are kept as text, which sorts oldest first.
 #[derive(Default)]
-struct Seen {
+struct Observations {
     states: BTreeMap<String, Rows>,
     /// `(from, to, rows)`: a consumer saw these rows unchanged from bookmark `from` until just before `to`.
     unchanged: Vec<(String, String, Rows)>,
@@ -57,7 +57,7 @@ struct Consumer {
 
 impl Watchers {
     pub(super) fn start(
-        table: &Arc<Table>,
+        table: &Arc<Workload>,
         api: &Api,
         random: &mut Rng,
         clients: &mut JoinSet<()>,
@@ -127,7 +127,7 @@ impl Watchers {
                     );
                     self.seen().end = is_last.then_some(bookmark);
                 }
-                Err(refusal) => self.excuse(&host, &refusal),
+                Err(refusal) => self.check_error(&host, &refusal),
             }
             sleep(Duration::from_millis(random.u64(..200))).await;
         }
@@ -165,7 +165,7 @@ impl Watchers {
                         "one ETag for two bodies"
                     );
                 }
-                Err(refusal) => self.excuse(&host, &refusal),
+                Err(refusal) => self.check_error(&host, &refusal),
             }
         }
     }
@@ -173,7 +173,7 @@ impl Watchers {
     /// Follows a live query until it shows the last write.
     async fn watch(self: Arc<Self>, mut random: Rng) {
         let mut after = loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             if let Some(bookmark) = self.recent_bookmark(&mut random) {
                 break bookmark;
             }
@@ -198,7 +198,7 @@ impl Watchers {
                 !self.is_end(Some(&after))
             };
             if let Err(refusal) = self.follow(&host, &path, &mut random, take).await {
-                self.excuse(&host, &refusal);
+                self.check_error(&host, &refusal);
             }
         }
     }
@@ -222,7 +222,7 @@ impl Watchers {
                 !self.is_end(consumer.bookmark())
             };
             if let Err(refusal) = self.follow(&host, &path, &mut random, take).await {
-                self.excuse(&format!("{host}, {path}"), &refusal);
+                self.check_error(&format!("{host}, {path}"), &refusal);
             }
         }
     }
@@ -275,17 +275,17 @@ impl Watchers {
         path: &str,
         random: &mut Rng,
         mut take: impl FnMut(&Value) -> bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         sleep(Duration::from_millis(random.u64(..500))).await;
         self.table.monitor.note(&format!("{host}, {path}"));
         let opened = timeout_at(
-            Instant::now() + PATIENCE,
+            Instant::now() + SILENCE_MAX,
             self.api.open(host, ApiRequest::get(WATCHED, path)),
         );
-        let mut messages = opened.await.map_err(|_| Refusal::Silence)??;
+        let mut messages = opened.await.map_err(|_| ApiError::Silence)??;
         for _ in 0..1 << random.u32(..10) {
-            let message = timeout_at(Instant::now() + PATIENCE, messages.next());
-            let message = message.await.map_err(|_| Refusal::Silence)??;
+            let message = timeout_at(Instant::now() + SILENCE_MAX, messages.next());
+            let message = message.await.map_err(|_| ApiError::Silence)??;
             if message["type"] != "stale" && !take(&message) {
                 break;
             }
@@ -313,17 +313,17 @@ impl Watchers {
     }
 
     /// Logs an error that a fault explains, and reports any other as a violation.
-    fn excuse(&self, host: &str, refusal: &Refusal) {
+    fn check_error(&self, host: &str, refusal: &ApiError) {
         let what = format!("a watcher at {host}: {refusal:?}");
         match refusal {
-            Refusal::Nobody | Refusal::Silence => self.table.monitor.note(&what),
-            Refusal::Failed(kind, _) if kind.retryable() || *kind == FailureKind::Unknown => {
+            ApiError::Nobody | ApiError::Silence => self.table.monitor.note(&what),
+            ApiError::Failed(kind, _) if kind.retryable() || *kind == FailureKind::Unknown => {
                 self.table.monitor.note(&what)
             }
-            Refusal::Failed(FailureKind::Internal, text) if is_disk_fault(text) => {
+            ApiError::Failed(FailureKind::Internal, text) if is_disk_fault(text) => {
                 self.table.monitor.note(&what)
             }
-            Refusal::Failed(..) | Refusal::Strange(_) => self.table.monitor.violate(&what),
+            ApiError::Failed(..) | ApiError::Strange(_) => self.table.monitor.violate(&what),
         }
     }
 
@@ -353,7 +353,7 @@ impl Watchers {
             .expect("there are nodes")
     }
 
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
+    fn seen(&self) -> std::sync::MutexGuard<'_, Observations> {
         self.seen.lock().expect("a panic ends the run")
     }
 }

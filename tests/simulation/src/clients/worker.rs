@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidemark_checker::{Acknowledgement, Asked, Dialogue, Fate, Plan, Read, Reply, Write};
+use tidemark_checker::{
+    Acknowledgement, Freshness, Outcome, Plan, Read, Reply, TransactionDriver, Write,
+};
 use tidemark_protocol::{Bookmark, FailureKind, RequestId};
 use tokio::time::sleep;
 
-use super::api::{Answer, Api, ApiRequest, Refusal};
-use super::{DATABASE, Table};
+use super::api::{Answer, Api, ApiError, ApiRequest};
+use super::{DATABASE, Workload};
 
 const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";
 /// The query of every read.
@@ -27,7 +29,7 @@ const GIVE_UP: f64 = 0.25;
 pub(super) struct Worker {
     number: u32,
     pub(super) random: fastrand::Rng,
-    table: Arc<Table>,
+    table: Arc<Workload>,
     api: Api,
     hosts: Vec<String>,
     /// Values written so far.
@@ -35,7 +37,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(number: u32, random: fastrand::Rng, table: Arc<Table>, api: Api) -> Self {
+    pub(super) fn new(number: u32, random: fastrand::Rng, table: Arc<Workload>, api: Api) -> Self {
         Self {
             number,
             random,
@@ -83,23 +85,27 @@ impl Worker {
             }
             let refusal = match self.api.ask(&host, ask).await {
                 Ok(_) if self.table.layout.cells > 1 && self.random.f64() < ANSWER_LOST => {
-                    Refusal::Silence
+                    ApiError::Silence
                 }
                 Ok(answer) => match acknowledgement(&answer) {
-                    Ok(told) => {
+                    Ok(ack) => {
                         reached = answer.bookmark().ok();
-                        break Fate::Committed(told);
+                        break Outcome::Committed(ack);
                     }
                     Err(reason) => {
                         self.table.monitor.violate(&format!("{host}: {reason}"));
-                        break Fate::Unknown;
+                        break Outcome::Unknown;
                     }
                 },
                 Err(refusal) => refusal,
             };
             doubt |= self.may_have_happened(&host, "write", &refusal);
             if self.stopped() || !doubt || self.random.f64() < GIVE_UP {
-                break if doubt { Fate::Unknown } else { Fate::Failed };
+                break if doubt {
+                    Outcome::Unknown
+                } else {
+                    Outcome::Failed
+                };
             }
             self.rest().await;
         };
@@ -119,7 +125,7 @@ impl Worker {
     pub(super) async fn read(
         &mut self,
         start: Option<&str>,
-        asked: Asked,
+        asked: Freshness,
         in_session: bool,
     ) -> Option<Bookmark> {
         let host = self.any();
@@ -166,8 +172,8 @@ impl Worker {
         let plan = Plan::any(|bound| self.random.usize(..bound));
         let table = Arc::clone(&self.table);
         let recorder = &table.recorder;
-        let mut dialogue = Dialogue::new("entries", value, plan, recorder);
-        while let Some(request) = dialogue.request() {
+        let mut driver = TransactionDriver::new("entries", value, plan, recorder);
+        while let Some(request) = driver.request() {
             let host = self.any();
             let sent = recorder.now();
             let answer = self
@@ -181,7 +187,7 @@ impl Worker {
                     node: answer.node().unwrap_or_default(),
                     json: answer.json,
                 },
-                Err(Refusal::Failed(_, text)) if text.contains("already been used") => {
+                Err(ApiError::Failed(_, text)) if text.contains("already been used") => {
                     Reply::Refused {
                         reason: "used".to_owned(),
                         in_doubt: true,
@@ -192,12 +198,12 @@ impl Worker {
                     reason: "as above".to_owned(),
                 },
             };
-            if let Err(reason) = dialogue.hear(recorder, sent, reply) {
+            if let Err(reason) = driver.on_reply(recorder, sent, reply) {
                 table.monitor.violate(&format!("{host}: {reason}"));
                 return;
             }
             if self.stopped() {
-                dialogue.hurry(recorder);
+                driver.abort(recorder);
             } else if is_refused {
                 self.rest().await;
             }
@@ -211,11 +217,11 @@ impl Worker {
     }
 
     /// Records a failure, and returns whether the request may have taken effect. A failure that no fault explains is a violation.
-    fn may_have_happened(&self, host: &str, what: &str, refusal: &Refusal) -> bool {
+    fn may_have_happened(&self, host: &str, what: &str, refusal: &ApiError) -> bool {
         let (kind, may_have_happened) = match refusal {
-            Refusal::Nobody => ("nobody", false),
-            Refusal::Silence => ("silence", true),
-            Refusal::Failed(kind, message) => {
+            ApiError::Nobody => ("nobody", false),
+            ApiError::Silence => ("silence", true),
+            ApiError::Failed(kind, message) => {
                 if !kind.retryable() {
                     let name = kind.name();
                     self.table
@@ -224,7 +230,7 @@ impl Worker {
                 }
                 (kind.name(), *kind == FailureKind::Unknown)
             }
-            Refusal::Strange(text) => {
+            ApiError::Strange(text) => {
                 self.table
                     .monitor
                     .violate(&format!("{host}, a {what}: {text}"));

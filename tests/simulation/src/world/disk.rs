@@ -47,10 +47,10 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// A node's disk, from one start to the next crash.
 #[derive(Clone)]
-pub(crate) struct SimDisk(pub(crate) Arc<Life>);
+pub(crate) struct SimDisk(pub(crate) Arc<DiskState>);
 
 #[derive(Debug)]
-pub(crate) struct Life {
+pub(crate) struct DiskState {
     /// The node's folder.
     pub(crate) root: PathBuf,
     /// Tracks which changes are synced. `None` after the node has crashed.
@@ -60,7 +60,7 @@ pub(crate) struct Life {
     pub(crate) flushes: Option<(Handle, Mutex<fastrand::Rng>)>,
 }
 
-impl Life {
+impl DiskState {
     /// Fails if the disk refuses a change now.
     fn admit(&self, takes_space: bool) -> io::Result<()> {
         if lock(&self.durable).is_none() {
@@ -100,17 +100,17 @@ impl Life {
 
 impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
-        let life = &self.0;
+        let state = &self.0;
         let is_new = mode.creates && !path.exists();
         if is_new || mode.truncates {
-            life.admit(is_new)?;
+            state.admit(is_new)?;
         }
         let file = SystemDisk.open(path, mode)?;
         // Paths outside the node's folder are not tracked: a node may open the parent to sync it.
-        let Ok(inside) = path.strip_prefix(&life.root) else {
+        let Ok(inside) = path.strip_prefix(&state.root) else {
             return Ok(file);
         };
-        let id = life.note(|durable| {
+        let id = state.note(|durable| {
             let known = durable.find(inside);
             let id = known.or_else(|| is_new.then(|| durable.create(inside, false)));
             let id = id.expect("it was made through the disk");
@@ -126,10 +126,10 @@ impl Disk for SimDisk {
             _ => None,
         };
         Ok(Arc::new(SimFile {
-            life: Arc::clone(life),
+            state: Arc::clone(state),
             file,
             id: id.unwrap_or_default(),
-            forgets_syncs: sabotage.is_some_and(|point| fail::eval(point, drop).is_some()),
+            skips_syncs: sabotage.is_some_and(|point| fail::eval(point, drop).is_some()),
         }))
     }
 
@@ -231,9 +231,9 @@ impl SlowDisk for SimDisk {
         runtime.spawn(async move {
             // Flush before or after the delay, so that a crash during it leaves the unacknowledged data either durable or not.
             if is_early {
-                let tell = flush();
+                let notify = flush();
                 sleep(wait).await;
-                tell();
+                notify();
             } else {
                 sleep(wait).await;
                 flush()();
@@ -243,10 +243,10 @@ impl SlowDisk for SimDisk {
 }
 
 struct SimFile {
-    life: Arc<Life>,
+    state: Arc<DiskState>,
     file: Arc<dyn OpenFile>,
     id: Id,
-    forgets_syncs: bool,
+    skips_syncs: bool,
 }
 
 impl SimFile {
@@ -256,10 +256,10 @@ impl SimFile {
         offset: u64,
         write: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        (self.life).admit(offset + bytes.len() as u64 > self.metadata()?.size)?;
+        (self.state).admit(offset + bytes.len() as u64 > self.metadata()?.size)?;
         write()?;
         let (offset, bytes) = (in_memory(offset), bytes.to_vec());
-        (self.life).note(|durable| durable.change(self.id, Change::Write { offset, bytes }));
+        (self.state).note(|durable| durable.change(self.id, Change::Write { offset, bytes }));
         Ok(())
     }
 }
@@ -284,16 +284,16 @@ impl OpenFile for SimFile {
     fn set_len(&self, size: u64) -> io::Result<()> {
         // Skip unlinked files: a thread outside the simulation truncates them, and must not affect when the disk fails.
         if self.metadata()?.links > 0 {
-            self.life.admit(false)?;
-            (self.life).note(|durable| durable.change(self.id, Change::Resize(in_memory(size))));
+            self.state.admit(false)?;
+            (self.state).note(|durable| durable.change(self.id, Change::Resize(in_memory(size))));
         }
         self.file.set_len(size)
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.life.admit(false)?;
-        if !self.forgets_syncs {
-            self.life.note(|durable| durable.sync(self.id));
+        self.state.admit(false)?;
+        if !self.skips_syncs {
+            self.state.note(|durable| durable.sync(self.id));
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ const ROOT: Id = 0;
 pub(crate) struct Durable {
     entries: Vec<Entry>,
     /// The unsynced directory operations, oldest first. Each is atomic.
-    unsynced: Vec<Vec<Naming>>,
+    unsynced: Vec<Vec<NameChange>>,
 }
 
 /// A file or a folder.
@@ -34,10 +34,10 @@ struct Entry {
 
 /// A directory entry is created, replaced or removed.
 #[derive(Debug)]
-struct Naming {
+struct NameChange {
     folder: Id,
     name: OsString,
-    means: Option<Id>,
+    target: Option<Id>,
 }
 
 #[derive(Debug)]
@@ -94,12 +94,12 @@ impl Durable {
 
     /// Records an atomic change of directory entries. `None` removes a path.
     pub(crate) fn name(&mut self, paths: &[(&Path, Option<Id>)]) {
-        let naming = |&(path, means): &(&Path, Option<Id>)| {
+        let naming = |&(path, target): &(&Path, Option<Id>)| {
             let (folder, name) = (self.find(path.parent()?)?, path.file_name()?.to_owned());
-            Some(Naming {
+            Some(NameChange {
                 folder,
                 name,
-                means,
+                target,
             })
         };
         let namings: Option<Vec<_>> = paths.iter().map(naming).collect();
@@ -135,7 +135,7 @@ impl Durable {
         (0..self.entries.len()).for_each(|id| self.sync(id));
     }
 
-    fn keep_names<'n>(&mut self, namings: impl Iterator<Item = &'n Vec<Naming>>) {
+    fn keep_names<'n>(&mut self, namings: impl Iterator<Item = &'n Vec<NameChange>>) {
         for naming in namings.flatten() {
             naming.apply(&mut self.entries[naming.folder].synced_names);
         }
@@ -200,9 +200,9 @@ impl Entry {
     }
 }
 
-impl Naming {
+impl NameChange {
     fn apply(&self, names: &mut BTreeMap<OsString, Id>) {
-        match self.means {
+        match self.target {
             Some(id) => names.insert(self.name.clone(), id),
             None => names.remove(&self.name),
         };

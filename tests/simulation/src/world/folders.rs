@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::runtime::Handle;
 
-use super::disk::{Health, Life, SimDisk, lock};
+use super::disk::{DiskState, Health, SimDisk, lock};
 use super::durable::Durable;
 
 /// How a node's process ends.
@@ -27,8 +27,8 @@ pub(crate) enum End {
 #[derive(Debug)]
 pub(crate) struct Folders {
     root: PathBuf,
-    lives: u32,
-    life: Option<Arc<Life>>,
+    restarts: u32,
+    state: Option<Arc<DiskState>>,
     /// The sync state that a killed process left, carried over to the next start.
     durable: Option<Durable>,
 }
@@ -37,14 +37,14 @@ impl Folders {
     pub(crate) fn new(root: PathBuf) -> Self {
         Self {
             root,
-            lives: 0,
-            life: None,
+            restarts: 0,
+            state: None,
             durable: None,
         }
     }
 
     pub(crate) fn now(&self) -> PathBuf {
-        self.root.join(self.lives.to_string())
+        self.root.join(self.restarts.to_string())
     }
 
     /// Returns the disk for a starting node. A voter passes the generator for its flush delays.
@@ -59,21 +59,24 @@ impl Folders {
             .durable
             .take()
             .map_or_else(|| Durable::read(&root), Ok)?;
-        let life = Life {
+        let state = DiskState {
             root,
             durable: Mutex::new(Some(durable)),
             health: Arc::clone(health),
             flushes: flushes.map(|random| (Handle::current(), Mutex::new(random))),
         };
-        Ok(SimDisk(Arc::clone(self.life.insert(Arc::new(life)))))
+        Ok(SimDisk(Arc::clone(self.state.insert(Arc::new(state)))))
     }
 
     /// Ends the node's process, and writes the surviving files to a new folder for the next start.
     pub(crate) fn crash(&mut self, end: End) -> io::Result<()> {
         let before = self.now();
-        self.lives += 1;
-        let of_life = self.life.take().and_then(|life| lock(&life.durable).take());
-        match (end, of_life.or(self.durable.take())) {
+        self.restarts += 1;
+        let of_state = self
+            .state
+            .take()
+            .and_then(|state| lock(&state.durable).take());
+        match (end, of_state.or(self.durable.take())) {
             (End::Power(mut random), Some(durable)) => {
                 return durable.lose_power(&self.now(), &mut random);
             }
@@ -84,8 +87,8 @@ impl Folders {
     }
 
     /// Removes the folder from before the crash, once the old node has been dropped.
-    pub(crate) fn forget_former(&self) -> io::Result<()> {
-        let Some(former) = self.lives.checked_sub(1) else {
+    pub(crate) fn remove_previous(&self) -> io::Result<()> {
+        let Some(former) = self.restarts.checked_sub(1) else {
             return Ok(());
         };
         match std::fs::remove_dir_all(self.root.join(former.to_string())) {

@@ -50,17 +50,17 @@ struct Worker {
 enum Control {
     /// The worker is idle. The simulation has control.
     #[default]
-    Rest,
+    Idle,
     /// The worker must start this job.
     Begin(Job, Handle),
     /// The worker must poll its pending future again.
-    GoOn,
+    Resume,
     /// The worker is running a job.
     Working,
     /// The job waits for a future. The simulation has control.
     Waiting,
     /// The worker must end its job, because the node has crashed.
-    Leave,
+    Abort,
 }
 
 impl std::fmt::Debug for Control {
@@ -78,7 +78,7 @@ impl Scheduler {
                 return;
             }
             for worker in abandoned {
-                let waits = worker.give(Control::Leave);
+                let waits = worker.give(Control::Abort);
                 assert!(!waits, "a job of a node that is gone went on to wait");
                 lock(&self.idle).push(worker);
             }
@@ -112,7 +112,7 @@ impl Worker {
         *control = what;
         self.changed.notify_all();
         let control = self.changed.wait_while(control, |control| {
-            !matches!(control, Control::Rest | Control::Waiting)
+            !matches!(control, Control::Idle | Control::Waiting)
         });
         let control = control.unwrap_or_else(PoisonError::into_inner);
         matches!(*control, Control::Waiting)
@@ -124,7 +124,7 @@ impl Worker {
         *control = what;
         self.changed.notify_all();
         let control = self.changed.wait_while(control, |control| {
-            matches!(control, Control::Rest | Control::Waiting)
+            matches!(control, Control::Idle | Control::Waiting)
         });
         let mut control = control.unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut control, Control::Working)
@@ -135,7 +135,7 @@ impl Worker {
         let mut control = lock(&self.control);
         control = self
             .changed
-            .wait_while(control, |control| matches!(control, Control::Rest))
+            .wait_while(control, |control| matches!(control, Control::Idle))
             .unwrap_or_else(PoisonError::into_inner);
         let mut next = std::mem::replace(&mut *control, Control::Working);
         drop(control);
@@ -145,7 +145,7 @@ impl Worker {
                 // The hook has recorded a panic. As in production, the caller that waits for the job handles it.
                 let _ = catch_unwind(AssertUnwindSafe(job));
             }
-            next = self.give_back(Control::Rest);
+            next = self.give_back(Control::Idle);
         }
     }
 
@@ -156,7 +156,7 @@ impl Worker {
             if until.as_mut().poll(&mut context).is_ready() {
                 return;
             }
-            if !matches!(self.give_back(Control::Waiting), Control::GoOn) {
+            if !matches!(self.give_back(Control::Waiting), Control::Resume) {
                 // The node that would have completed the future is gone.
                 if until.as_mut().poll(&mut context).is_pending() {
                     resume_unwind(Box::new(Abandoned));
@@ -180,7 +180,7 @@ impl Future for JobTask {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let (worker, control) = match (self.worker.take(), self.job.take()) {
-            (Some(worker), _) => (worker, Control::GoOn),
+            (Some(worker), _) => (worker, Control::Resume),
             (None, Some((job, runtime))) => (self.scheduler.worker(), Control::Begin(job, runtime)),
             (None, None) => return Poll::Ready(()),
         };

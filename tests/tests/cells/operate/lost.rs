@@ -64,7 +64,7 @@ pub(super) async fn rejoin(cluster: &Cells, cell: usize) -> String {
 }
 
 /// Starts an old voter, which must stop serving for this reason.
-async fn comes_back_in_vain(voter: &mut Node, database: &str, reason: &str) {
+async fn refuses_to_serve(voter: &mut Node, database: &str, reason: &str) {
     voter.start();
     wait::soon(reason, async || {
         let ready = voter.api().get("/ready").await.ok()?;
@@ -198,12 +198,12 @@ async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
         ("reused", 2, 0),
         (&renamed, 1, 1),
     ];
-    comes_back_in_vain(&mut cluster.voters[1][1], "kept", "on other nodes").await;
+    refuses_to_serve(&mut cluster.voters[1][1], "kept", "on other nodes").await;
     cluster.voters[1][1].kill();
     check(&cluster, &expected).await;
     // The old voter has persisted that it was replaced, so it refuses even while the home cell is down.
     cluster.kill_cell(0);
-    comes_back_in_vain(&mut cluster.voters[1][1], "kept", "on other nodes").await;
+    refuses_to_serve(&mut cluster.voters[1][1], "kept", "on other nodes").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -408,7 +408,7 @@ async fn cell_without_a_backup_is_given_up() {
         ],
     );
     undelete(&cluster, &received).await;
-    comes_back_in_vain(&mut cluster.voters[1][0], "own", "was removed").await;
+    refuses_to_serve(&mut cluster.voters[1][0], "own", "was removed").await;
     cluster.create("own", 0).await;
     check(
         &cluster,

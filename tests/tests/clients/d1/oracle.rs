@@ -19,7 +19,7 @@ use tidemark_tests::{Api, Cluster, wait};
 
 use self::bundled::Bundled;
 use self::corpus::{Corpus, Request};
-use self::document::{Document, Found};
+use self::document::{Differences, Document};
 use super::worker::WORKERD;
 use crate::{node_program, npm};
 
@@ -42,7 +42,7 @@ async fn answers_are_those_of_the_bundled_d1_but_for_what_is_listed() {
     let cluster = Cluster::with_flags(node_program(), &[], &["--sql-limits", "d1"]).await;
     let tidemark = cluster.primary.api();
 
-    let mut found = Found::default();
+    let mut found = Differences::default();
     for group in &corpus.groups {
         tidemark.create(&group.database).await;
         for request in &group.requests {
@@ -53,7 +53,7 @@ async fn answers_are_those_of_the_bundled_d1_but_for_what_is_listed() {
         }
     }
     found.assert_listed();
-    Document::read().hold_against(&found);
+    Document::read().assert_matches(&found);
     cluster.verified(wait::SOON).await;
     eprintln!("{} requests", corpus.len());
 }

@@ -40,7 +40,7 @@ async fn limiters(cluster: &Cluster, clocks: &[Arc<AtomicI64>]) -> Vec<Limiter> 
 }
 
 /// Sends `times` requests from each of many concurrent callers. Returns the timestamps of the admitted requests.
-async fn rush(limiters: &[Limiter], callers: usize, times: usize) -> Vec<i64> {
+async fn burst(limiters: &[Limiter], callers: usize, times: usize) -> Vec<i64> {
     let mut rush = JoinSet::new();
     for limiter in limiters {
         for _ in 0..callers {
@@ -82,7 +82,7 @@ async fn no_window_holds_more_than_the_limit_and_none_less_than_it_may() {
     // 60 requests every ten seconds, for three windows: far too many.
     for round in 0..18 {
         clock.store(1_000_000 + 10_000 * round, Ordering::Relaxed);
-        admitted.extend(rush(&limiters, 4, 5).await);
+        admitted.extend(burst(&limiters, 4, 5).await);
     }
     check_windows(admitted.clone());
     assert_eq!(
@@ -93,7 +93,7 @@ async fn no_window_holds_more_than_the_limit_and_none_less_than_it_may() {
 
     // Other keys have their own quota, and rejected requests write nothing.
     let before = cluster.primary.api().status().await.expect("a status");
-    assert!(rush(&limiters, 1, 1).await.is_empty());
+    assert!(burst(&limiters, 1, 1).await.is_empty());
     let after = cluster.primary.api().status().await.expect("a status");
     assert_eq!(before.databases, after.databases);
     let other = limiters[1].take("somebody else").await.expect("a verdict");
@@ -112,7 +112,7 @@ async fn clocks_that_differ_and_jump_let_nobody_in_too_early() {
     let limiters = limiters(&cluster, &clocks).await;
     let mut admitted = Vec::new();
     for _ in 0..15 {
-        admitted.extend(rush(&limiters, 4, 4).await);
+        admitted.extend(burst(&limiters, 4, 4).await);
         for clock in &clocks {
             clock.fetch_add(random.i64(-5_000..30_000), Ordering::Relaxed);
         }

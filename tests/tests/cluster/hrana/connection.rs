@@ -6,13 +6,13 @@ use tidemark_tests::{Cell, Node};
 use super::wire::{execute, pipeline, post, value, with_shop};
 
 /// A stream that sends each request to the next node, round-robin.
-struct Wanderer<'c> {
+struct RoamingStream<'c> {
     nodes: Vec<&'c Node>,
     baton: Value,
     is_autocommit: bool,
 }
 
-impl<'c> Wanderer<'c> {
+impl<'c> RoamingStream<'c> {
     fn new(cell: &'c Cell) -> Self {
         Self {
             nodes: cell.nodes().collect(),
@@ -54,7 +54,7 @@ const COUNTERS: &str = "SELECT last_insert_rowid() || ' ' || changes() || ' ' ||
 #[tokio::test(flavor = "multi_thread")]
 async fn counters_and_settings_go_with_their_stream() {
     let (cell, leader) = with_shop().await;
-    let (mut ada, mut bob) = (Wanderer::new(&cell), Wanderer::new(&cell));
+    let (mut ada, mut bob) = (RoamingStream::new(&cell), RoamingStream::new(&cell));
     ada.run("PRAGMA busy_timeout = 5000").await;
     ada.run("PRAGMA foreign_keys = off").await;
     ada.run("INSERT INTO t VALUES (1, 'ada'), (2, 'ada')").await;
@@ -98,7 +98,7 @@ async fn counters_and_settings_go_with_their_stream() {
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_begin_and_end_where_sqlite_has_them_begin_and_end() {
     let (cell, _) = with_shop().await;
-    let (mut ada, mut bob) = (Wanderer::new(&cell), Wanderer::new(&cell));
+    let (mut ada, mut bob) = (RoamingStream::new(&cell), RoamingStream::new(&cell));
     assert!(
         ada.refused("RELEASE a")
             .await
@@ -139,7 +139,7 @@ async fn transactions_begin_and_end_where_sqlite_has_them_begin_and_end() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_text_of_several_transactions_runs_whole_at_every_node() {
     let (cell, _) = with_shop().await;
-    let mut ada = Wanderer::new(&cell);
+    let mut ada = RoamingStream::new(&cell);
     let text = "DELETE FROM t; INSERT INTO t VALUES (1, 1); VACUUM; INSERT INTO t VALUES (2, 2);
                 BEGIN; INSERT INTO t VALUES (3, 3); COMMIT; BEGIN; INSERT INTO t VALUES (4, 4); ROLLBACK;
                 SAVEPOINT a; INSERT INTO t VALUES (5, 5); RELEASE a; INSERT INTO t VALUES (6, 6)";

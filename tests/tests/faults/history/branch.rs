@@ -10,11 +10,11 @@ use crate::scenarios::PATIENCE;
 
 /// The fail point before the leader writes a pending branch's content. While it is set, new branches stay pending.
 pub(crate) const BEFORE_FILL: &str = "primary::before_fill";
-const HOLD_BACK: Point = Point::Set {
+const BLOCK_FILL: Point = Point::Set {
     name: BEFORE_FILL,
     actions: "return",
 };
-const LET_COME: Point = Point::Set {
+const ALLOW_FILL: Point = Point::Set {
     name: BEFORE_FILL,
     actions: "off",
 };
@@ -80,7 +80,7 @@ async fn pending_branch_is_empty_at_no_node_and_completed_by_the_next_leader() {
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();
     for voter in &mut cell.voters {
-        voter.set_point(&HOLD_BACK).await;
+        voter.set_point(&BLOCK_FILL).await;
     }
     branch(&cell.replicas[0]).await;
     api.query("shop", "UPDATE t SET v = 'later'").ok().await;
@@ -120,7 +120,7 @@ async fn pending_branch_is_empty_at_no_node_and_completed_by_the_next_leader() {
     // Either surviving voter may lead from here on: if one is slow with the large write, the leader loses its majority.
     let alive: Vec<_> = cell.members().filter(|at| *at != leader).collect();
     for at in &alive {
-        cell.voters[*at].set_point(&LET_COME).await;
+        cell.voters[*at].set_point(&ALLOW_FILL).await;
     }
     let insert = json!({ "sql": INSERT });
     let headers = [("tidemark-deadline", "30s")];
@@ -158,7 +158,7 @@ async fn leader_without_the_origin_hands_over_to_a_voter_that_has_it() {
     let api = cell.voters[leader].api();
     let parent = api.create("shop").await;
     api.query("shop", LARGE).ok().await;
-    cell.voters[leader].set_point(&HOLD_BACK).await;
+    cell.voters[leader].set_point(&BLOCK_FILL).await;
     branch(&cell.voters[leader]).await;
     let deleted = send(&cell.voters[leader], Method::DELETE, &parent, &Value::Null).await;
     assert_eq!(deleted.status, 200, "{}", deleted.text);
@@ -193,7 +193,7 @@ async fn branch_without_its_content_is_restored_from_its_origin() {
     let api = node.api();
     api.create("shop").await;
     api.query("shop", LARGE).ok().await;
-    node.set_point(&HOLD_BACK).await;
+    node.set_point(&BLOCK_FILL).await;
     let uuid = branch(node).await["uuid"].clone();
     api.query("shop", "UPDATE t SET v = 'later'").ok().await;
     assert_eq!(has_content(node).await, Some(false));

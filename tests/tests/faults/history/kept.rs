@@ -214,7 +214,7 @@ async fn past_outlives_the_replacement_of_every_voter() {
     for old in 0..3 {
         cell.voters[old].stop().await;
         cell.join(old + 1, Some(old));
-        cell.let_go(old);
+        cell.mark_removed(old);
         cell.all_vote(wait::SOON).await;
         let new = cell.voters[old + 3].api();
         wait::soon("the new voter has the history", async || {

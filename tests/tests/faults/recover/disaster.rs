@@ -35,7 +35,7 @@ enum Fate {
 }
 
 /// A survivor that `recover` is given.
-struct Given {
+struct Source {
     kind: Kind,
     fate: Fate,
     has: usize,
@@ -94,7 +94,7 @@ async fn disaster(world: &World, seed: Seed) -> &'static str {
     if !plain.is_ok {
         assert_eq!(files(&data).len(), 0, "a refusal writes nothing: {story}");
         // A replica cannot tell an empty database from one that it lacks.
-        let knows_all = |it: &Given| it.kind != Kind::Replica && it.fate != Fate::Emptied;
+        let knows_all = |it: &Source| it.kind != Kind::Replica && it.fate != Fate::Emptied;
         let is_damaged = given.iter().any(|given| given.fate == Fate::Flipped);
         let knows_all = given.iter().any(|it| it.has > 0 && knows_all(it));
         assert!(is_damaged || !knows_all, "refused without a cause: {story}");
@@ -185,7 +185,7 @@ fn inject(
     random: &mut fastrand::Rng,
     home: &Path,
     story: &mut String,
-) -> Vec<Given> {
+) -> Vec<Source> {
     use Fate::{Emptied, Flipped, Moved, Sound};
 
     let mut survivors: Vec<_> = world.survivors.iter().enumerate().collect();
@@ -222,7 +222,7 @@ fn inject(
         write_files(&folder, order);
         let is_url = kind == Kind::Copy && fate != Moved;
         let scheme = if is_url { "file://" } else { "" };
-        all.push(Given {
+        all.push(Source {
             kind,
             fate,
             has,

@@ -48,7 +48,7 @@ async fn check(test: &str, leads: bool, cut: fn(&Links, usize)) {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_that_hears_nobody_holds_up_nobody() {
     let test = "follower_that_hears_nobody_holds_up_nobody";
-    check(test, false, Links::deafen_to_all).await;
+    check(test, false, Links::block_inbound).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,7 +60,7 @@ async fn follower_that_nobody_hears_holds_up_nobody() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_hears_nobody_is_succeeded() {
     let test = "leader_that_hears_nobody_is_succeeded";
-    check(test, true, Links::deafen_to_all).await;
+    check(test, true, Links::block_inbound).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

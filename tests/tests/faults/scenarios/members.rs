@@ -8,7 +8,7 @@ use super::{PATIENCE, PROGRESS, at_work, rounds};
 /// Times that a leader is killed, at most, while one voter is replaced.
 const KILLS_MAX: usize = 2;
 /// The most writes between two kills.
-const MEANWHILE: usize = 60;
+const WRITES_MAX: usize = 60;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_are_replaced_while_leaders_die() {
@@ -28,13 +28,13 @@ async fn voters_are_replaced_while_leaders_die() {
         cell.join(other, Some(victim));
         for _ in 0..random.usize(1..=KILLS_MAX) {
             workload
-                .progress(random.usize(0..=MEANWHILE), PATIENCE)
+                .progress(random.usize(0..=WRITES_MAX), PATIENCE)
                 .await;
             let leader = cell.leader().await;
             workload.fault(Some(leader));
             cell.voters[leader].kill_and_restart().await;
         }
-        cell.let_go(victim);
+        cell.mark_removed(victim);
         cell.all_vote(PATIENCE).await;
         workload.progress(PROGRESS, PATIENCE).await;
     }
@@ -54,7 +54,7 @@ async fn replica_finds_a_cell_whose_voters_were_all_replaced() {
         cell.voters[victim].kill();
         // Join through the next original voter, and finally through a replacement.
         cell.join(victim + 1, Some(victim));
-        cell.let_go(victim);
+        cell.mark_removed(victim);
         cell.all_vote(PATIENCE).await;
     }
     workload.progress(1, PATIENCE).await;

@@ -39,10 +39,10 @@ const PROGRESS: usize = 100;
 
 /// Starts a cell with a running workload. Also returns the scenario's random generator.
 async fn at_work(test: &str, layout: Layout) -> (Cell, Workload, fastrand::Rng) {
-    at_such_work(test, layout, Load::default()).await
+    with_load(test, layout, Load::default()).await
 }
 
-async fn at_such_work(test: &str, layout: Layout, load: Load) -> (Cell, Workload, fastrand::Rng) {
+async fn with_load(test: &str, layout: Layout, load: Load) -> (Cell, Workload, fastrand::Rng) {
     let seed = Seed::of(test);
     let cell = Cell::of(node_program(), layout).await;
     let workload = Workload::start(&cell, seed, load).await;

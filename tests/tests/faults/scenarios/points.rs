@@ -113,7 +113,7 @@ const ALONE: Layout = Layout {
 /// The number of writes that counts as progress, before and after each crash.
 const PROGRESS: usize = 30;
 /// A fail point that every write passes crashes the node after at most this many hits.
-const PASSAGES: u32 = 20;
+const HITS_MAX: u32 = 20;
 /// Bytes of a row that make a WAL due for a checkpoint.
 const LARGE: usize = 18_000_000;
 
@@ -175,7 +175,7 @@ async fn voters_that_die_anywhere_on_the_path_of_a_write_lose_nothing() {
                 random.usize(..3)
             };
             workload.fault((at == leader).then_some(leader));
-            let nth = random.u32(1..=PASSAGES);
+            let nth = random.u32(1..=HITS_MAX);
             cell.voters[at].set_point(&Point::Crash { name, nth }).await;
             cell.voters[at].dies_at(name, PATIENCE).await;
             workload.progress(PROGRESS, PATIENCE).await;
@@ -298,7 +298,7 @@ async fn replica_that_dies_anywhere_catches_up() {
         for name in REPLICA {
             workload.progress(PROGRESS, PATIENCE).await;
             workload.fault(None);
-            let nth = random.u32(1..=PASSAGES);
+            let nth = random.u32(1..=HITS_MAX);
             cell.replicas[0]
                 .set_point(&Point::Crash { name, nth })
                 .await;
@@ -375,7 +375,7 @@ async fn leader_that_dies_while_a_node_leaves_lets_it_go_all_the_same() {
                 cell.remove(leaving).await.status.success().then_some(())
             })
             .await;
-            cell.let_go(leaving);
+            cell.mark_removed(leaving);
             cell.all_vote(PATIENCE).await;
         }
     }

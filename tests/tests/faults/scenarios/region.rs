@@ -27,7 +27,7 @@ async fn silent_loss_of_the_leaders_region_loses_no_write_and_the_rest_calms_dow
 
     workload.fault(Some(lost));
     cell.links.isolate(lost);
-    cell.let_go(lost);
+    cell.mark_removed(lost);
     cell.voters[lost].lose_disk();
     cell.successor(lost).await;
     workload.progress(PROGRESS / 4, PATIENCE).await;

@@ -37,7 +37,7 @@ async fn voters_that_go_down_and_come_up_in_any_order_lose_nothing() {
         let mut up = up.to_vec();
         up.insert(random.usize(0..=3), REPLICA);
         for (gone, at) in down.into_iter().enumerate() {
-            let leader = cell.says_it_leads().await;
+            let leader = cell.current_leader().await;
             workload.fault(leader.filter(|leader| *leader == at));
             let node = node(&mut cell, at);
             if random.bool() {

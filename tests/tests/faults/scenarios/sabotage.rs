@@ -251,13 +251,13 @@ async fn voters_that_forget_to_make_durable_are_found() {
     workload.progress(PROGRESS, PATIENCE).await;
     for voter in &mut cell.voters {
         voter.set_point(&broken("sabotage::fsync")).await;
-        voter.keep_disk();
+        voter.save_disk();
     }
     workload.progress(5 * PROGRESS, PATIENCE).await;
     workload.fault(None);
     cell.nodes_mut().for_each(Node::kill);
     for voter in &mut cell.voters {
-        voter.lose_since_kept();
+        voter.roll_back_disk();
         voter.start();
     }
     let leader = settled(&cell).await;

@@ -2,7 +2,7 @@
 
 use tidemark_tests::{Fault, Layout, Load};
 
-use super::{PATIENCE, PROGRESS, at_such_work, hit_leaders, rounds};
+use super::{PATIENCE, PROGRESS, hit_leaders, rounds, with_load};
 
 /// Transactions must be atomic and isolated, with no other write between their read and their write. The next leader must report the
 /// true outcome of a retried COMMIT.
@@ -18,7 +18,7 @@ async fn transactions_that_stay_open_are_whole_and_alone_whoever_leads() {
         relays: true,
         ..Layout::default()
     };
-    let (mut cell, mut workload, mut random) = at_such_work(test, layout, load).await;
+    let (mut cell, mut workload, mut random) = with_load(test, layout, load).await;
     for fault in [Fault::Kill, Fault::Isolate] {
         let hits = (fault, rounds(1), PROGRESS);
         hit_leaders(&mut cell, &mut workload, &mut random, hits).await;

@@ -31,7 +31,7 @@ const SEEN_MIN: usize = 10;
 
 /// What happens to one replica's link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Trouble {
+enum LinkFault {
     /// The link gets a new delay and jitter.
     Change,
     /// Nothing flows for a while, in either direction or in one.
@@ -44,15 +44,15 @@ enum Trouble {
     Disrupt,
 }
 
-const TROUBLES: [Trouble; 5] = [
-    Trouble::Change,
-    Trouble::Pause,
-    Trouble::Sever,
-    Trouble::Overtake,
-    Trouble::Disrupt,
+const FAULTS: [LinkFault; 5] = [
+    LinkFault::Change,
+    LinkFault::Pause,
+    LinkFault::Sever,
+    LinkFault::Overtake,
+    LinkFault::Disrupt,
 ];
 
-impl Trouble {
+impl LinkFault {
     async fn inject(self, cluster: &LaggingCluster, at: usize, random: &mut fastrand::Rng) {
         let link = &cluster.links[at];
         match self {
@@ -113,7 +113,7 @@ async fn sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back()
     let mut troubles = Vec::new();
     for round in 0..rounds(10) {
         if troubles.is_empty() {
-            troubles = TROUBLES.to_vec();
+            troubles = FAULTS.to_vec();
             random.shuffle(&mut troubles);
         }
         let trouble = troubles.pop().expect("it was filled");

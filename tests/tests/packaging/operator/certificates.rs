@@ -46,7 +46,7 @@ fn assert_for(file: &Path, names: &[&str]) {
     let certificate = Certificate::open(file.to_owned(), file.to_owned());
     let certificate = certificate.expect("a certificate and its key");
     for name in names {
-        assert_eq!(certificate.refused_as(name), None);
+        assert_eq!(certificate.name_mismatch(name), None);
     }
 }
 

@@ -10,7 +10,7 @@ use tidemark_client::MatchedDatabase;
 use tidemark_protocol::DatabaseId;
 use tidemark_protocol::pattern::{NamePattern, PatternError};
 
-use super::{Many, Seen, TEMPLATE_FAILED};
+use super::{Inspection, Many, TEMPLATE_FAILED};
 use crate::commands::migrations::apply::{Applied, PLANS_MAX, keeps_changing};
 use crate::commands::migrations::{Checks, changed_files};
 use crate::output::counted;
@@ -155,11 +155,11 @@ impl Many<'_> {
         // On a retry, use an import: the earlier request may have timed out because the migration is slow.
         let was_tried = tally.borrow().behind.contains(&database.uuid);
         'plans: for _ in 0..PLANS_MAX {
-            let Seen {
+            let Inspection {
                 mut ledger,
                 planned,
                 ..
-            } = self.look_at(database, false).await?;
+            } = self.inspect(database, false).await?;
             changed_files::check(&planned.plan, checks, !planned.migrations.is_empty())?;
             changed_files::accept(&planned.plan, checks, &ledger).await?;
             ledger.sends_scripts &= !was_tried;

@@ -10,7 +10,7 @@ use anyhow::{bail, ensure};
 use tidemark_client::MatchedDatabase;
 use tidemark_protocol::DatabaseId;
 
-use super::{Many, Planned};
+use super::{Many, PreparedPlan};
 use crate::commands::matching::{Outcome, Outcomes};
 use crate::commands::migrations::plan::Plan;
 use crate::commands::migrations::{Checks, changed_files};
@@ -85,12 +85,12 @@ impl Many<'_> {
         &self,
         databases: &[MatchedDatabase],
         failures_max: usize,
-    ) -> Outcomes<Rc<Planned>> {
-        let look =
-            async |database: &MatchedDatabase| Ok(self.look_at(database, false).await?.planned);
+    ) -> Outcomes<Rc<PreparedPlan>> {
+        let read =
+            async |database: &MatchedDatabase| Ok(self.inspect(database, false).await?.planned);
         let matching = self.matching.without_retries();
         matching
-            .each(databases, "reading", failures_max, look)
+            .each(databases, "reading", failures_max, read)
             .await
     }
 

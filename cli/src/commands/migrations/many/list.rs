@@ -67,8 +67,8 @@ impl Many<'_> {
     /// Reads the state and the size of each database. Equal states share one `Rc`.
     pub(super) async fn survey(&self) -> Outcomes<(Rc<State>, u64)> {
         let states = RefCell::new(HashSet::<Rc<State>>::new());
-        let look = async |database: &MatchedDatabase| {
-            let seen = self.look_at(database, true).await?;
+        let read = async |database: &MatchedDatabase| {
+            let seen = self.inspect(database, true).await?;
             let plan = &seen.planned.plan;
             let state = Rc::new(State {
                 recorded: plan.recorded(),
@@ -83,7 +83,7 @@ impl Many<'_> {
             Ok((state, seen.bytes))
         };
         self.matching
-            .each(&self.matching.databases, "reading", usize::MAX, look)
+            .each(&self.matching.databases, "reading", usize::MAX, read)
             .await
     }
 

@@ -8,14 +8,14 @@ use serde_json::json;
 use tidemark_client::MatchedDatabase;
 
 use super::list::{Group, groups};
-use super::{Many, Seen};
+use super::{Inspection, Many};
 use crate::commands::migrations::Checks;
 use crate::commands::migrations::trial::{self, Interrupted};
 use crate::output::counted;
 use crate::terminal;
 
 /// How many of the largest databases are tried. Also the limit on further groups whose largest database is tried.
-const TRIED: usize = 5;
+const SAMPLE_SIZE: usize = 5;
 
 impl Many<'_> {
     pub(in super::super) async fn try_on_branches(&self, checks: &Checks) -> anyhow::Result<()> {
@@ -30,9 +30,9 @@ impl Many<'_> {
         for database in &chosen {
             let name = &database.name;
             let tried = async {
-                let Seen {
+                let Inspection {
                     ledger, planned, ..
-                } = self.look_at(database, false).await?;
+                } = self.inspect(database, false).await?;
                 let (migrations, recorded) = (&planned.migrations, planned.plan.recorded());
                 // With this prefix the branch is unlikely to match the pattern, so other commands leave it alone.
                 let stem = format!("try-{}", trial::stem(name));
@@ -112,7 +112,7 @@ fn choose<'o>(groups: &[Group<'o>]) -> Vec<&'o MatchedDatabase> {
     let (mut chosen, mut has_group) = (Vec::new(), vec![false; groups.len()]);
     for (group, database, _) in all {
         let is_new = !std::mem::replace(&mut has_group[group], true);
-        if chosen.len() < TRIED || (is_new && chosen.len() < 2 * TRIED) {
+        if chosen.len() < SAMPLE_SIZE || (is_new && chosen.len() < 2 * SAMPLE_SIZE) {
             chosen.push(database);
         }
     }

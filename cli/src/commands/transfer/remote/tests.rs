@@ -150,7 +150,7 @@ async fn an_import_is_in_doubt_only_if_one_of_its_tries_may_have_run() {
 fn time_in_which_the_machine_slept_counts() {
     let mut first = AttemptTime::after(None).unwrap();
     assert!(AttemptTime::after(Some(first)).is_ok());
-    first.since_1970 -= 2 * AGAIN_MAX;
+    first.since_1970 -= 2 * RESTART_WINDOW;
     assert!(AttemptTime::after(Some(first)).is_err());
 }
 
@@ -161,7 +161,7 @@ async fn a_file_that_stands_still_is_given_up() {
         bar.inc(7);
         std::future::pending().await
     };
-    let error = while_moving(&bar, transfer).await.unwrap_err();
+    let error = with_stall_timeout(&bar, transfer).await.unwrap_err();
     assert_eq!(error.to_string(), "the file stood still for 60s at byte 7");
 }
 
@@ -212,7 +212,7 @@ async fn an_unanswered_import_is_not_repeated_at_another_node_much_later() {
     let counted = Arc::clone(&requests);
     let answer = move |_: String| async move {
         if counted.fetch_add(1, Ordering::Relaxed) == 0 {
-            pass(2 * AGAIN_MAX).await;
+            pass(2 * RESTART_WINDOW).await;
             std::future::pending::<()>().await;
         }
         json!({ "result": { "status": "complete" } }).to_string()

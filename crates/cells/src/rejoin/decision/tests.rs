@@ -15,8 +15,8 @@ fn journey(cells: &[u32], left: Content) -> Vec<Vec<Stay>> {
     for (moves, cell) in (0..).zip(cells.iter().copied().map(CellId)) {
         let (local, at) = (id(moves), None);
         let from = stays.last_mut().map(|before| {
-            before.to = Some(Neighbour { cell, local, at });
-            Neighbour {
+            before.to = Some(MoveEnd { cell, local, at });
+            MoveEnd {
                 cell: before.cell,
                 local: before.local,
                 at,
@@ -66,7 +66,7 @@ fn apply(mut stays: Vec<Stay>, actions: &[(Stay, Action)]) -> Vec<Stay> {
 
 /// The local ids of the copies that serve the database, or that a surviving cell is about to take over.
 fn owners(stays: &[Stay], recovered: &BTreeSet<CellId>) -> Vec<LocalId> {
-    let arrives = |stay: &Stay, to: Neighbour| {
+    let arrives = |stay: &Stay, to: MoveEnd| {
         !recovered.contains(&stay.cell)
             && !recovered.contains(&to.cell)
             && stays.iter().all(|it| it.local != to.local)
@@ -83,7 +83,7 @@ fn check(truth: &[Stay], known: &[Stay], recovered: &BTreeSet<CellId>) {
     } else {
         NameState::Deleted
     };
-    let row = Registered {
+    let row = RegistryRow {
         uuid: last.uuid,
         name: last.name.clone(),
         state,

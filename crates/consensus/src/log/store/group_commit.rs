@@ -48,7 +48,7 @@ pub(super) struct Waiters {
 #[derive(Default)]
 pub(super) struct FlushState {
     /// Whether there are writes that no flush has picked up yet.
-    is_wanted: bool,
+    is_requested: bool,
     /// A flush has begun, and has not notified all its waiters yet.
     is_under_way: bool,
     /// The earliest time at which the next flush may begin.
@@ -56,7 +56,7 @@ pub(super) struct FlushState {
 }
 
 /// The result of a flush, and the writers to notify.
-struct Flushed {
+struct FlushResult {
     waiting: Waiters,
     result: io::Result<()>,
     took: Duration,
@@ -75,20 +75,20 @@ impl Shared {
     }
 
     /// Requests a flush.
-    pub(super) fn want_flush(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        if sabotage::forgets_fsync() {
+    pub(super) fn request_flush(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if sabotage::skips_fsync() {
             return std::mem::take(&mut state.waiting).complete(&Ok(()));
         }
-        let was_wanted = std::mem::replace(&mut state.flushing.is_wanted, true);
+        let was_requested = std::mem::replace(&mut state.flushing.is_requested, true);
         self.count_unflushed(&state);
-        if !was_wanted {
+        if !was_requested {
             self.schedule(state);
         }
     }
 
     /// Updates `unflushed_bytes`. Reports zero if only commit marks are pending, since they request no flush.
     fn count_unflushed(&self, state: &State) {
-        let bytes = if state.flushing.is_wanted {
+        let bytes = if state.flushing.is_requested {
             state.log.unsynced_bytes()
         } else {
             0
@@ -105,7 +105,7 @@ impl Shared {
         drop(state);
         match &self.slow_disk {
             Some(disk) => self.flush_on(&**disk),
-            None => _ = self.wanted.notify_one(),
+            None => _ = self.flush_due.notify_one(),
         }
     }
 
@@ -134,7 +134,7 @@ impl Shared {
     fn wait_until_due(&self) -> bool {
         let is_idle = |state: &mut State| !state.is_closed && !state.flushing.is_due();
         let mut state = self.state.lock();
-        self.wanted.wait_while(&mut state, is_idle);
+        self.flush_due.wait_while(&mut state, is_idle);
         if state.is_closed {
             return false;
         }
@@ -148,10 +148,10 @@ impl Shared {
     }
 
     /// Writes and syncs all pending changes. Blocks.
-    fn flush(&self, files: &mut Option<Files>) -> Flushed {
+    fn flush(&self, files: &mut Option<Files>) -> FlushResult {
         let begun = Instant::now();
         let mut state = self.state.lock();
-        state.flushing.is_wanted = false;
+        state.flushing.is_requested = false;
         let (changes, waiting) = (state.log.take(), std::mem::take(&mut state.waiting));
         drop(state);
         let written = files.as_mut().map(|files| write(files, changes));
@@ -172,7 +172,7 @@ impl Shared {
                 Ok(())
             }
         };
-        Flushed {
+        FlushResult {
             waiting,
             result,
             took,
@@ -180,7 +180,7 @@ impl Shared {
     }
 
     /// Notifies the waiters, and lets the next flush begin.
-    fn notify(self: &Arc<Self>, flushed: Flushed) {
+    fn notify(self: &Arc<Self>, flushed: FlushResult) {
         fail::fail_point!("log::after_flush");
         let pause = flushed.waiting.pause_after(flushed.took);
         flushed.waiting.complete(&flushed.result);
@@ -195,7 +195,7 @@ impl Shared {
     pub(super) fn close(&self) {
         let mut files = self.files.lock();
         self.state.lock().is_closed = true;
-        let Flushed {
+        let FlushResult {
             waiting, result, ..
         } = self.flush(&mut files);
         if let Some(Err(error)) = files.take().map(Files::close) {
@@ -203,7 +203,7 @@ impl Shared {
         }
         drop(files);
         waiting.complete(&result);
-        self.wanted.notify_one();
+        self.flush_due.notify_one();
         self.flushed.notify_waiters();
     }
 }
@@ -218,7 +218,7 @@ fn write(files: &mut Files, changes: Changes) -> io::Result<std::ops::Range<u64>
 
 impl FlushState {
     fn is_due(&self) -> bool {
-        self.is_wanted && !self.is_under_way
+        self.is_requested && !self.is_under_way
     }
 }
 

@@ -50,18 +50,18 @@ async fn append(
 }
 
 /// A disk whose flushes the test runs manually.
-struct ByHand(mpsc::Sender<Flush>);
+struct ManualDisk(mpsc::Sender<Flush>);
 
-impl SlowDisk for ByHand {
+impl SlowDisk for ManualDisk {
     fn flush(&self, flush: Flush) {
         self.0.send(flush).expect("the test runs");
     }
 }
 
 /// Opens a log on a manually flushed disk. Also returns a function that runs the pending flush.
-fn by_hand(options: &LogOptions, failure: Failure) -> (LogStore, impl Fn() + use<>) {
+fn manual_log(options: &LogOptions, failure: Failure) -> (LogStore, impl Fn() + use<>) {
     let (disk, flushes) = mpsc::channel();
-    let disk = Arc::new(ByHand(disk));
+    let disk = Arc::new(ManualDisk(disk));
     let log = LogStore::open(options, Some(disk), Fence::default(), failure).expect("opens");
     (log, move || flushes.try_recv().expect("a flush is due")()())
 }
@@ -72,7 +72,7 @@ async fn a_failed_flush_is_reported_to_its_waiters_and_is_final() {
     let directory = TempDir::new().expect("temporary directory");
     let options = options(directory.path());
     let failure = Failure::default();
-    let (mut log, flush) = by_hand(&options, failure.clone());
+    let (mut log, flush) = manual_log(&options, failure.clone());
 
     // Append more than one segment holds. Creating the next segment will fail, as the directory is removed.
     let appended = append(&log, 0..SEGMENT_BYTES_MIN / 32).await;
@@ -81,7 +81,7 @@ async fn a_failed_flush_is_reported_to_its_waiters_and_is_final() {
     assert!(futures_util::poll!(&mut voted).is_pending());
     std::fs::remove_dir_all(&options.directory).expect("removed");
     let waiter = log.clone();
-    let mut room = std::pin::pin!(waiter.room(0));
+    let mut room = std::pin::pin!(waiter.wait_for_room(0));
     assert!(futures_util::poll!(&mut room).is_pending());
     flush();
 
@@ -101,13 +101,13 @@ async fn a_failed_flush_is_reported_to_its_waiters_and_is_final() {
 #[tokio::test]
 async fn appending_waits_for_room_until_it_is_flushed_or_will_never_be() {
     let directory = TempDir::new().expect("temporary directory");
-    let (log, flush) = by_hand(&options(directory.path()), Failure::default());
+    let (log, flush) = manual_log(&options(directory.path()), Failure::default());
     for (index, is_closed) in [(0, false), (1, true)] {
         let appended = append(&log, index..index + 1).await;
-        log.room(log.unflushed_bytes())
+        log.wait_for_room(log.unflushed_bytes())
             .await
             .expect("no more than that");
-        let mut waiting = std::pin::pin!(log.room(0));
+        let mut waiting = std::pin::pin!(log.wait_for_room(0));
         assert!(futures_util::poll!(&mut waiting).is_pending());
         if is_closed {
             log.close()
@@ -124,7 +124,7 @@ async fn appending_waits_for_room_until_it_is_flushed_or_will_never_be() {
 async fn while_the_disk_is_busy_writers_and_readers_go_on_in_the_next_segment() {
     let directory = TempDir::new().expect("temporary directory");
     let options = options(directory.path());
-    let (mut log, flush) = by_hand(&options, Failure::default());
+    let (mut log, flush) = manual_log(&options, Failure::default());
     let count = SEGMENT_BYTES_MIN / 32;
     let mut appended = std::pin::pin!(append(&log, 0..count + 1).await);
     let committed = Some(blank(count - 1).log_id);
@@ -139,7 +139,7 @@ async fn while_the_disk_is_busy_writers_and_readers_go_on_in_the_next_segment() 
     flush();
     appended.await.expect("flushed");
     log.close();
-    let (mut log, _) = by_hand(&options, Failure::default());
+    let (mut log, _) = manual_log(&options, Failure::default());
     assert!(log.try_get_log_entries(..).await.expect("read") == all);
     assert_eq!(log.read_committed().await.expect("read"), committed);
 }

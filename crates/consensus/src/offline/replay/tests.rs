@@ -12,7 +12,7 @@ use crate::codec::{StoredLogId, StoredPayload};
 use crate::delta::Encoder;
 use crate::delta::tests::update;
 use crate::entry::chunk::split;
-use crate::log::synced::Synced;
+use crate::log::synced::SyncedFile;
 use crate::log::{LogState, Record, Salt, segment};
 use crate::offline::log_check::check_log;
 use crate::testing::transaction;
@@ -126,7 +126,7 @@ fn damage_is_named_unless_another_log_has_the_entry() {
     assert_eq!(replay(&[&sound]).gaps.len(), 1, "no `log.synced`");
     std::fs::write(sound.path().join("log.synced"), "damaged").unwrap();
     assert_eq!(replay(&[&sound]).gaps.len(), 1, "a damaged `log.synced`");
-    Synced::begin(&sound.path().join("log"), 0).unwrap();
+    SyncedFile::begin(&sound.path().join("log"), 0).unwrap();
     assert_eq!(replay(&[&sound]).gaps, [""; 0], "a torn end");
     assert_eq!(replayed(&[&sound]).len(), 2);
 }
@@ -173,7 +173,7 @@ fn a_lost_end_of_less_than_a_page_is_a_gap_even_if_another_log_has_more_bytes() 
     for kept in 1..4 {
         let cut = voter(&records);
         change(&cut, |bytes| {
-            Synced::begin(&cut.path().join("log"), bytes.len() as u64).unwrap();
+            SyncedFile::begin(&cut.path().join("log"), bytes.len() as u64).unwrap();
             let from = bytes.len() - bytes_of(&records[kept..]);
             bytes[from..].fill(0);
         });

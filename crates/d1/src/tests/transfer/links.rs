@@ -102,7 +102,7 @@ async fn unknown_link_leads_nowhere_at_any_node() {
             "downloads"
         };
         let path = format!("/tidemark/v1/{folder}/{unknown}");
-        let got = follower.ask_with(method, &path, "").passed_on().await;
+        let got = follower.ask_with(method, &path, "").forwarded().await;
         got.failure(503, 7905, "unavailable");
         assert_eq!(
             got.header("tidemark-served-by"),

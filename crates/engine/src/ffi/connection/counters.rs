@@ -50,7 +50,7 @@ impl Connection {
         // SAFETY: the connection is open.
         let (changes, total) = unsafe {
             c::sqlite3_set_last_insert_rowid(self.raw, counters.last_insert_rowid);
-            counted(self.raw)
+            raw_counters(self.raw)
         };
         let offsets = &self.context.offsets;
         offsets.changes.set(counters.changes);
@@ -81,7 +81,7 @@ impl Connection {
         offsets.is_in_trigger.set(trigger_asks);
         let result = run();
         // SAFETY: the connection is open.
-        let (changes, total) = unsafe { counted(self.raw) };
+        let (changes, total) = unsafe { raw_counters(self.raw) };
         let (_, total_before) = offsets.before.replace((changes, total));
         if total != total_before {
             offsets.changes.set(changes);
@@ -96,7 +96,7 @@ impl Connection {
 ///
 /// # Safety
 /// The connection is open.
-unsafe fn counted(connection: *mut c::sqlite3) -> (i64, i64) {
+unsafe fn raw_counters(connection: *mut c::sqlite3) -> (i64, i64) {
     // SAFETY: the caller guarantees that the connection is open.
     unsafe {
         (
@@ -114,7 +114,7 @@ unsafe extern "C" fn x_changes(
     // SAFETY: `add_counters` passed the connection's context, and the connection runs this call.
     unsafe {
         let offsets = &(*c::sqlite3_user_data(call).cast::<Context>()).offsets;
-        let now @ (changes, _) = counted(c::sqlite3_context_db_handle(call));
+        let now @ (changes, _) = raw_counters(c::sqlite3_context_db_handle(call));
         // If `changes()` was 0 already, the counters do not show that a trigger's statement ran and changed no row.
         let is_new = now != offsets.before.get() || (changes == 0 && offsets.is_in_trigger.get());
         c::sqlite3_result_int64(
@@ -136,7 +136,7 @@ unsafe extern "C" fn x_total_changes(
     // SAFETY: as in `x_changes`.
     unsafe {
         let offsets = &(*c::sqlite3_user_data(call).cast::<Context>()).offsets;
-        let (_, total) = counted(c::sqlite3_context_db_handle(call));
+        let (_, total) = raw_counters(c::sqlite3_context_db_handle(call));
         c::sqlite3_result_int64(call, total.wrapping_add(offsets.total.get()));
     }
 }

@@ -23,14 +23,14 @@ const LOOKASIDE_SLOT_BYTES: c_int = 1200;
 const LOOKASIDE_SLOTS: c_int = 5;
 
 /// SQLite's default allocator.
-struct Own {
+struct Allocator {
     malloc: unsafe extern "C" fn(c_int) -> *mut c_void,
     realloc: unsafe extern "C" fn(*mut c_void, c_int) -> *mut c_void,
     free: unsafe extern "C" fn(*mut c_void),
     size: unsafe extern "C" fn(*mut c_void) -> c_int,
 }
 
-static OWN: OnceLock<Own> = OnceLock::new();
+static ORIGINAL: OnceLock<Allocator> = OnceLock::new();
 
 /// Initialises SQLite. Its memory statistics are disabled: they are unused, and would take a global lock for each allocation.
 pub(in crate::ffi) fn initialize() -> Result<(), Code> {
@@ -49,7 +49,7 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
         ) else {
             return c::SQLITE_MISUSE;
         };
-        OWN.get_or_init(|| Own {
+        ORIGINAL.get_or_init(|| Allocator {
             malloc,
             realloc,
             free,
@@ -94,7 +94,7 @@ pub fn caches_share_a_lock() -> bool {
 }
 
 unsafe extern "C" fn x_malloc(bytes: c_int) -> *mut c_void {
-    let (Some(own), Some(whole)) = (OWN.get(), bytes.checked_add(SPARE)) else {
+    let (Some(own), Some(whole)) = (ORIGINAL.get(), bytes.checked_add(SPARE)) else {
         return ptr::null_mut();
     };
     if !memory_limit::take(bytes) {
@@ -112,12 +112,12 @@ unsafe extern "C" fn x_malloc(bytes: c_int) -> *mut c_void {
 }
 
 unsafe extern "C" fn x_realloc(memory: *mut c_void, bytes: c_int) -> *mut c_void {
-    let (Some(own), Some(whole)) = (OWN.get(), bytes.checked_add(SPARE)) else {
+    let (Some(own), Some(whole)) = (ORIGINAL.get(), bytes.checked_add(SPARE)) else {
         return ptr::null_mut();
     };
     // SAFETY: forwards SQLite's call to its default allocator.
     unsafe {
-        if memory_limit::is_kept() && !memory_limit::take(bytes - x_size(memory)) {
+        if memory_limit::is_counting() && !memory_limit::take(bytes - x_size(memory)) {
             return ptr::null_mut();
         }
         (own.realloc)(memory, whole)
@@ -125,12 +125,12 @@ unsafe extern "C" fn x_realloc(memory: *mut c_void, bytes: c_int) -> *mut c_void
 }
 
 unsafe extern "C" fn x_free(memory: *mut c_void) {
-    let Some(own) = OWN.get() else {
+    let Some(own) = ORIGINAL.get() else {
         return;
     };
     // SAFETY: forwards SQLite's call to its default allocator.
     unsafe {
-        if memory_limit::is_kept() {
+        if memory_limit::is_counting() {
             memory_limit::take(-x_size(memory));
         }
         (own.free)(memory);
@@ -138,7 +138,7 @@ unsafe extern "C" fn x_free(memory: *mut c_void) {
 }
 
 unsafe extern "C" fn x_size(memory: *mut c_void) -> c_int {
-    match OWN.get() {
+    match ORIGINAL.get() {
         // SAFETY: forwards SQLite's call to its default allocator.
         Some(own) if !memory.is_null() => unsafe { (own.size)(memory) - SPARE },
         _ => 0,
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn every_allocation_has_bytes_to_spare() {
         initialize().expect("initialised");
-        let own = OWN.get().expect("asked for");
+        let own = ORIGINAL.get().expect("asked for");
         // SAFETY: the memory is allocated here, grown, measured, and freed once.
         unsafe {
             let mut memory = c::sqlite3_malloc64(64);

@@ -21,12 +21,12 @@ use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use super::Connection;
 
 /// The minimum number of bytes that a thread reserves from the budget at once.
-const PORTION: i64 = 512 << 10;
+const RESERVE_STEP: i64 = 512 << 10;
 
 thread_local! {
-    static HERE: Here = const {
-        Here {
-            is_kept: Cell::new(false),
+    static ACCOUNT: ThreadAccount = const {
+        ThreadAccount {
+            is_counting: Cell::new(false),
             used: Cell::new(0),
             taken: Cell::new(0),
             left_over: Cell::new(0),
@@ -37,8 +37,8 @@ thread_local! {
 }
 
 /// Memory accounting for the statement that a thread runs. `used <= taken`, except while more is being reserved.
-struct Here {
-    is_kept: Cell<bool>,
+struct ThreadAccount {
+    is_counting: Cell<bool>,
     used: Cell<i64>,
     taken: Cell<i64>,
     /// Bytes that earlier statements on this thread have allocated and not freed, such as parts of a schema.
@@ -52,7 +52,7 @@ struct Here {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NoMemory {
     /// The statement alone needs more than the whole pool, whose size is given.
-    Ever(usize),
+    ExceedsPool(usize),
     /// Other statements are using the pool's memory.
     Now,
 }
@@ -64,12 +64,12 @@ pub(crate) struct MemoryAccount<'c>(PhantomData<&'c Connection>);
 impl Connection {
     /// Starts counting a statement's memory. Returns `None` if an enclosing statement is being counted already.
     pub(crate) fn open_account(&self) -> Option<MemoryAccount<'_>> {
-        HERE.with(|here| {
-            here.refused.set(None);
-            if here.is_kept.replace(true) {
+        ACCOUNT.with(|account| {
+            account.refused.set(None);
+            if account.is_counting.replace(true) {
                 return None;
             }
-            here.reservation.set(self.charge.as_ref().map(|charge| {
+            account.reservation.set(self.charge.as_ref().map(|charge| {
                 // SAFETY: the account borrows the connection, which keeps the pool, and drops the reservation when it closes.
                 let pool = unsafe { &*ptr::from_ref(&charge.budget.statement_bytes) };
                 Reservation::empty(pool, charge.holder)
@@ -108,9 +108,9 @@ impl Connection {
 
 /// Memory that one of our SQL functions allocated. It is charged to this thread's statement until dropped.
 #[derive(Debug, Default)]
-pub(crate) struct OwnMemory(Cell<c_int>);
+pub(crate) struct FunctionMemory(Cell<c_int>);
 
-impl OwnMemory {
+impl FunctionMemory {
     /// Grows the charge to `bytes` in total. Returns false if the budget is exhausted.
     pub(crate) fn grow_to(&self, bytes: usize) -> bool {
         let more = c_int::try_from(bytes).unwrap_or(c_int::MAX) - self.0.get();
@@ -122,7 +122,7 @@ impl OwnMemory {
     }
 }
 
-impl Drop for OwnMemory {
+impl Drop for FunctionMemory {
     fn drop(&mut self) {
         take(-self.0.get());
     }
@@ -130,17 +130,18 @@ impl Drop for OwnMemory {
 
 impl Drop for MemoryAccount<'_> {
     fn drop(&mut self) {
-        HERE.with(|here| {
-            here.is_kept.set(false);
-            here.left_over
-                .set(here.left_over.get() + here.used.take().max(0));
-            here.taken.set(0);
-            here.reservation.set(None);
+        ACCOUNT.with(|account| {
+            account.is_counting.set(false);
+            account
+                .left_over
+                .set(account.left_over.get() + account.used.take().max(0));
+            account.taken.set(0);
+            account.reservation.set(None);
         });
     }
 }
 
-impl Here {
+impl ThreadAccount {
     /// Reserves `more` bytes from the budget. Returns false if they are not available.
     fn take_more(&self, more: i64) -> bool {
         let mut reservation = self.reservation.take();
@@ -150,7 +151,7 @@ impl Here {
                 reservation.pool().size(),
             );
             match reservation.amount().saturating_add(more) > size {
-                true => Some(NoMemory::Ever(size)),
+                true => Some(NoMemory::ExceedsPool(size)),
                 false => (!reservation.try_grow(more)).then_some(NoMemory::Now),
             }
         });
@@ -164,37 +165,37 @@ impl Here {
 }
 
 /// Whether memory is counted on this thread.
-pub(super) fn is_kept() -> bool {
-    HERE.with(|here| here.is_kept.get())
+pub(super) fn is_counting() -> bool {
+    ACCOUNT.with(|account| account.is_counting.get())
 }
 
 /// Whether the statements on this thread have left much allocated since this last returned true.
 pub(crate) fn has_much_left_over() -> bool {
-    HERE.with(|here| here.left_over.get() > PORTION && here.left_over.take() > 0)
+    ACCOUNT.with(|account| account.left_over.get() > RESERVE_STEP && account.left_over.take() > 0)
 }
 
 /// Returns why the last statement on this thread was refused memory, if it was.
 pub(crate) fn refusal() -> Option<NoMemory> {
-    HERE.with(|here| here.refused.get())
+    ACCOUNT.with(|account| account.refused.get())
 }
 
 /// Records that this thread's statement was refused memory by a pool other than the statement pool.
 pub(crate) fn refuse() {
-    HERE.with(|here| here.refused.set(Some(NoMemory::Now)));
+    ACCOUNT.with(|account| account.refused.set(Some(NoMemory::Now)));
 }
 
 /// Charges `bytes` to this thread's statement, or releases them if negative. Returns false if the budget is exhausted.
 pub(super) fn take(bytes: c_int) -> bool {
-    HERE.with(|here| {
-        if !here.is_kept.get() {
+    ACCOUNT.with(|account| {
+        if !account.is_counting.get() {
             return true;
         }
-        let used = here.used.get() + i64::from(bytes);
-        let lacking = used - here.taken.get();
-        if lacking > 0 && !here.take_more(lacking.max(PORTION)) {
+        let used = account.used.get() + i64::from(bytes);
+        let lacking = used - account.taken.get();
+        if lacking > 0 && !account.take_more(lacking.max(RESERVE_STEP)) {
             return false;
         }
-        here.used.set(used);
+        account.used.set(used);
         true
     })
 }

@@ -13,7 +13,7 @@ use tidemark_host::budget::{Budget, Holder, Reservation};
 use super::{Charge, Connection};
 
 /// The time between two measurements is at least this many times as long as one takes.
-const REST: u32 = 50;
+const INTERVAL_FACTOR: u32 = 50;
 
 #[derive(Debug)]
 pub(super) struct SchemaMemory {
@@ -51,7 +51,7 @@ impl Connection {
         let bytes = self.status_bytes(c::SQLITE_DBSTATUS_SCHEMA_USED);
         let pool = &charge.budget.schema_bytes;
         memory.reserved = pool.reserve_anyway(charge.holder, bytes);
-        memory.next_measurement = began + began.elapsed() * REST;
+        memory.next_measurement = began + began.elapsed() * INTERVAL_FACTOR;
         bytes
     }
 

@@ -75,7 +75,7 @@ impl Block<'_> {
     /// Reads `bytes` bytes at `offset`. A read past the end fails.
     pub(crate) fn read(&self, offset: u64, bytes: u64) -> Result<Vec<u8>, Code> {
         let mut read = vec![0; usize::try_from(bytes).map_err(|_| Code(Code::TOOBIG))?];
-        let (bytes, offset) = (small(bytes)?, small(offset)?);
+        let (bytes, offset) = (to_c_int(bytes)?, to_c_int(offset)?);
         // SAFETY: the handle is open, and the buffer has that many bytes.
         Code::check(unsafe {
             c::sqlite3_blob_read(self.raw, read.as_mut_ptr().cast(), bytes, offset)
@@ -85,7 +85,7 @@ impl Block<'_> {
 
     /// Overwrites bytes from an offset on.
     pub(crate) fn write(&self, offset: u64, new: &[u8]) -> Result<(), Code> {
-        let (bytes, offset) = (small(new.len() as u64)?, small(offset)?);
+        let (bytes, offset) = (to_c_int(new.len() as u64)?, to_c_int(offset)?);
         // SAFETY: the handle is open, and the slice has that many bytes.
         Code::check(unsafe { c::sqlite3_blob_write(self.raw, new.as_ptr().cast(), bytes, offset) })
     }
@@ -98,7 +98,7 @@ impl Drop for Block<'_> {
     }
 }
 
-fn small(number: u64) -> Result<c_int, Code> {
+fn to_c_int(number: u64) -> Result<c_int, Code> {
     c_int::try_from(number).map_err(|_| Code(Code::TOOBIG))
 }
 

@@ -12,8 +12,8 @@ use rustix::io::Errno;
 use tidemark_host::DiskFile;
 use tidemark_host::budget::CachedFile;
 
-use super::answer;
-use crate::files::sqlite_files::{FILE_LOCK, Held, INDEX_LOCKS, SqliteFiles};
+use super::to_result_code;
+use crate::files::sqlite_files::{FILE_LOCK, HeldLocks, INDEX_LOCKS, SqliteFiles};
 
 /// The sector size and device characteristics match SQLite's own VFS, because they affect what it writes to the WAL.
 const SECTOR_BYTES: c_int = 4096;
@@ -49,7 +49,7 @@ pub(super) struct VfsFile {
     kind: Kind,
     /// Whether this handle has mapped the WAL index.
     is_mapped: bool,
-    held: Held,
+    held: HeldLocks,
 }
 
 pub(super) enum Kind {
@@ -68,7 +68,7 @@ impl VfsFile {
             files,
             kind,
             is_mapped: false,
-            held: Held::default(),
+            held: HeldLocks::default(),
         }
     }
 
@@ -126,7 +126,7 @@ unsafe fn with(
     work: impl FnOnce(&mut VfsFile) -> Result<(), c_int>,
 ) -> c_int {
     // SAFETY: by this function's contract.
-    answer(|| work(unsafe { &mut *file.cast() }))
+    to_result_code(|| work(unsafe { &mut *file.cast() }))
 }
 
 fn count(number: c_int) -> Result<usize, c_int> {
@@ -138,7 +138,7 @@ fn is(error: &io::Error, any_of: &[Errno]) -> bool {
 }
 
 unsafe extern "C" fn x_close(file: *mut c::sqlite3_file) -> c_int {
-    answer(|| {
+    to_result_code(|| {
         // SAFETY: the file is ours, and SQLite does not use it again.
         let mut file = unsafe { file.cast::<VfsFile>().read() };
         file.unmap();

@@ -165,7 +165,7 @@ fn remove(path: &DiskPath) {
         tracing::warn!(%error, "an unfinished image remains");
     }
     if let Some(file) = large {
-        files::close_apart(file);
+        files::close_in_background(file);
     }
 }
 

@@ -47,7 +47,7 @@ pub struct ImageReceiver {
 
 /// A complete, verified image.
 #[derive(Debug)]
-pub struct Received {
+pub struct ReceivedImage {
     pub result: Image,
     /// Pages that came from peers.
     pub received: u64,
@@ -152,8 +152,8 @@ impl ImageReceiver {
         Ok(())
     }
 
-    /// Verifies the image after its end. Without `in_place`, the result is always a file.
-    pub fn finish(mut self, in_place: bool) -> Result<Received, AssemblyError> {
+    /// Verifies the image after its end. Without `substitute`, the result is always a file.
+    pub fn finish(mut self, in_place: bool) -> Result<ReceivedImage, AssemblyError> {
         let (target, page_count) = self.target()?;
         let hashes = self.verified_hashes()?;
         let delta = if in_place { self.delta(&hashes)? } else { None };
@@ -171,7 +171,7 @@ impl ImageReceiver {
                 hashes,
             )?)
         };
-        Ok(Received {
+        Ok(ReceivedImage {
             result,
             received: self.received,
             kept: u64::from(page_count).saturating_sub(self.received),
@@ -214,7 +214,7 @@ impl ImageReceiver {
     /// Returns the delta from the old copy to the state with `hashes`, or `None` if a new file is needed or cheaper.
     fn delta(&mut self, hashes: &[u64]) -> Result<Option<Image>, AssemblyError> {
         let (next, pages_after) = self.target()?;
-        let Some((base, schema_pages)) = self.old.sound.take() else {
+        let Some((base, schema_pages)) = self.old.intact.take() else {
             return Ok(None);
         };
         if base == next {

@@ -6,10 +6,10 @@ use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::PAGE_SIZE;
 
 use crate::database::Database;
-use crate::files::close_apart;
+use crate::files::close_in_background;
 
 /// Free space is checked every this many pages.
-const LOOK_EVERY_PAGES: u64 = 4096;
+const SPACE_CHECK_PAGES: u64 = 4096;
 /// Bytes that are left free on the disk, for the log and the databases.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
@@ -40,7 +40,7 @@ impl SavedPages {
     /// Adds a page. Fails early if the disk lacks free space for all expected pages.
     pub fn push(&mut self, image: &[u8; PAGE_SIZE]) -> io::Result<()> {
         let file = self.file.as_ref().expect(OPEN);
-        if self.pushed.is_multiple_of(LOOK_EVERY_PAGES) {
+        if self.pushed.is_multiple_of(SPACE_CHECK_PAGES) {
             let free = self.directory.space()?.free;
             let need =
                 self.expected.saturating_sub(self.pushed) * PAGE_SIZE as u64 + FREE_BYTES_MIN;
@@ -65,6 +65,6 @@ impl SavedPages {
 
 impl Drop for SavedPages {
     fn drop(&mut self) {
-        close_apart(self.file.take().expect(OPEN));
+        close_in_background(self.file.take().expect(OPEN));
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct Located<'t> {
 }
 
 /// Finds a statement by its 0-based index across all SQL strings.
-pub(super) fn place(texts: Texts<'_>, number: usize) -> Option<Located<'_>> {
+pub(super) fn locate(texts: Texts<'_>, number: usize) -> Option<Located<'_>> {
     let mut all = texts.flat_map(|text| Statements::new(text.sql).map(move |it| (text.sql, it)));
     let (text, (start, statement)) = all.nth(number)?;
     let ends = text.as_bytes()[..start].iter();
@@ -83,7 +83,7 @@ mod tests {
             params: Vec::new(),
         });
         let found =
-            |number| place(Texts::of(&texts), number).map(|place| (place.line, place.statement));
+            |number| locate(Texts::of(&texts), number).map(|place| (place.line, place.statement));
         assert_eq!(found(1), Some((3, "SELECT\n2")));
         assert_eq!(found(2), Some((2, "SELECT 3")));
         assert_eq!(found(3), None);

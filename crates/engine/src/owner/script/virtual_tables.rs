@@ -13,7 +13,7 @@ use tidemark_protocol::{Value, ValueRef};
 
 use super::fts5::{self, Detail, Segment};
 use crate::error::SqlError;
-use crate::ffi::{Code, Connection, Prepared, Step, make_apart, with_writable_schema};
+use crate::ffi::{Code, Connection, Prepared, Step, create_in_scratch, with_writable_schema};
 use crate::sql::{RunError, engine_error};
 use crate::tools::export::modules;
 
@@ -34,18 +34,18 @@ pub(super) struct VirtualTable {
 
 enum Failure {
     /// The dump is invalid, with the message for the client.
-    Told(String),
+    Invalid(String),
     /// A limit was exceeded, or storage failed.
     Stopped(RunError),
 }
 
 /// Inserts the virtual tables into the schema, and has SQLite load and check them.
 pub(super) fn make(connection: &Connection, tables: &[VirtualTable]) -> Result<(), RunError> {
-    let maker = Maker(connection);
+    let maker = VtabImporter(connection);
     let each = |work: &dyn Fn(&VirtualTable) -> Result<(), Failure>| {
         for table in tables {
             work(table).map_err(|failure| match failure {
-                Failure::Told(message) => RunError::Sql(SqlError {
+                Failure::Invalid(message) => RunError::Sql(SqlError {
                     connection: None,
                     message: format!("virtual table {}: {message}: SQLITE_ERROR", table.name),
                     code: "SQLITE_ERROR",
@@ -65,14 +65,14 @@ pub(super) fn make(connection: &Connection, tables: &[VirtualTable]) -> Result<(
     each(&|table| maker.open(table))
 }
 
-struct Maker<'c>(&'c Connection);
+struct VtabImporter<'c>(&'c Connection);
 
-impl Maker<'_> {
+impl VtabImporter<'_> {
     /// Checks that the virtual table is allowed, and that its shadow tables exist and are valid.
     fn check(&self, table: &VirtualTable) -> Result<(), Failure> {
         let sql = terminated(&table.sql)?;
         if let Some(reason) = modules::unsupported(&table.sql) {
-            return Err(Failure::Told(reason));
+            return Err(Failure::Invalid(reason));
         }
         // Compile the statement, without running it, so that the authorizer checks it like a client's.
         let compiled = self.0.prepare(&sql, false);
@@ -80,15 +80,15 @@ impl Maker<'_> {
         let module = module(&table.sql, &table.name).filter(|_| used == table.sql.len());
         let Some(module) = module else {
             let text = format!("\"{}\" does not make it", table.sql);
-            return Err(Failure::Told(text));
+            return Err(Failure::Invalid(text));
         };
-        let made = make_apart(&sql).map_err(Failure::Told)?;
+        let made = create_in_scratch(&sql).map_err(Failure::Invalid)?;
         // A temporary table could stand in for one that is checked here, and a temporary trigger could change it.
         let temporary =
             "SELECT name FROM sqlite_temp_schema WHERE instr(lower(tbl_name), lower(?1)) = 1";
         if let Some(other) = self.text(temporary, &table.name)? {
             let text = format!("drop the temporary object {other} before the file ends");
-            return Err(Failure::Told(text));
+            return Err(Failure::Invalid(text));
         }
         for (name, made_by) in &made.tables {
             let is = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1";
@@ -106,7 +106,7 @@ impl Maker<'_> {
                     }
                 }
             };
-            return Err(Failure::Told(message));
+            return Err(Failure::Invalid(message));
         }
         if module.eq_ignore_ascii_case("fts5") {
             self.read_index(&table.name, detail(&table.sql), made.columns)?;
@@ -117,7 +117,7 @@ impl Maker<'_> {
     /// Validates the blocks of an FTS5 index.
     fn read_index(&self, name: &str, detail: Detail, columns: u64) -> Result<(), Failure> {
         let blocks = quoted(&format!("{name}_data"));
-        let damaged = |what: &str| Failure::Told(format!("{what} in {blocks} is damaged"));
+        let damaged = |what: &str| Failure::Invalid(format!("{what} in {blocks} is damaged"));
         let mut count = self.prepare(&format!("SELECT count(*) FROM {blocks}"))?;
         count.step().map_err(|code| self.failed(code))?;
         let count = count.integer(0).unsigned_abs();
@@ -188,7 +188,9 @@ impl Maker<'_> {
             && let ValueRef::Text(found) = check.column(0)
             && found != b"ok"
         {
-            return Err(Failure::Told(String::from_utf8_lossy(found).into_owned()));
+            return Err(Failure::Invalid(
+                String::from_utf8_lossy(found).into_owned(),
+            ));
         }
         Ok(())
     }
@@ -211,17 +213,17 @@ impl Maker<'_> {
     fn failed(&self, code: Code) -> Failure {
         match self.0.stopped() {
             Some(stopped) => Failure::Stopped(stopped.into()),
-            None if code.is_machine() && code.primary() != Code::CORRUPT => {
+            None if code.is_system_error() && code.primary() != Code::CORRUPT => {
                 let error = engine_error(self.0, code, "make a virtual table");
                 Failure::Stopped(RunError::Storage(error))
             }
-            None => Failure::Told(self.0.message()),
+            None => Failure::Invalid(self.0.message()),
         }
     }
 }
 
 fn terminated(sql: &str) -> Result<CString, Failure> {
-    CString::new(sql).map_err(|_| Failure::Told("there is a zero in its name".to_owned()))
+    CString::new(sql).map_err(|_| Failure::Invalid("there is a zero in its name".to_owned()))
 }
 
 /// Returns the module name, if `sql` creates a virtual table called `name`.

@@ -162,7 +162,7 @@ impl Definition {
     }
 
     /// Whether all columns and table constraints other than the column `at` are written as they were. That column may be new.
-    pub(super) fn has_other_parts_of(&self, before: &Self, at: usize) -> bool {
+    pub(super) fn equals_except(&self, before: &Self, at: usize) -> bool {
         let [own, earlier] = [self, before].map(|definition| {
             let mut parts = parts(&definition.sql);
             if at < definition.columns.len().min(parts.len()) {
@@ -202,7 +202,7 @@ impl Definition {
     }
 
     /// Whether both have the same indexes over the same columns. A primary key that is the rowid has no index.
-    pub(super) fn has_keys_of(&self, other: &Self) -> bool {
+    pub(super) fn has_same_keys(&self, other: &Self) -> bool {
         let is_same = |(a, b): (&Index, &Index)| {
             (&a.name, a.is_primary, &a.columns) == (&b.name, b.is_primary, &b.columns)
         };
@@ -253,7 +253,7 @@ impl Definition {
 
     /// Whether a new column would give another meaning to a word in the table's or an index's expressions. SQLite takes such a word
     /// for a string, a truth value or the rowid only while no column has that name.
-    pub(super) fn would_name(&self, column: &str) -> bool {
+    pub(super) fn would_shadow(&self, column: &str) -> bool {
         let mut special = ["true", "false"].iter().chain(&ROWID_NAMES);
         let is_special = special.any(|name| name.eq_ignore_ascii_case(column));
         let indexes = self.dependents.iter().filter(|(kind, _)| kind == "index");
@@ -267,9 +267,9 @@ impl Definition {
     }
 
     /// Whether each word in the table's expressions refers to a column either in both definitions or in neither.
-    pub(super) fn has_meanings_of(&self, other: &Self) -> bool {
-        !self.names().any(|name| other.would_name(name))
-            && !other.names().any(|name| self.would_name(name))
+    pub(super) fn resolves_like(&self, other: &Self) -> bool {
+        !self.names().any(|name| other.would_shadow(name))
+            && !other.names().any(|name| self.would_shadow(name))
     }
 }
 
@@ -283,7 +283,7 @@ impl Column {
     }
 
     /// Whether a vector index on the other column fits this one: both have the same type, and compute the same values.
-    pub(super) fn has_vectors_of(&self, other: &Self) -> bool {
+    pub(super) fn has_same_vectors(&self, other: &Self) -> bool {
         self.declared.replace(' ', "") == other.declared.replace(' ', "")
             && (!self.is_generated() || self.words == other.words)
     }

@@ -19,7 +19,7 @@ use crate::sql::foreign_keys::MISMATCH;
 /// The temporary table that holds the rows during a rebuild. Its columns have no type, so they convert nothing.
 const ROWS: &str = "temp.\"tidemark: rows\"";
 /// SQLite's tables that lose rows when a table is dropped, each with the column that names that table.
-const BOOKS: [(&str, &str); 2] = [("sqlite_sequence", "name"), ("sqlite_stat1", "tbl")];
+const SYSTEM_TABLES: [(&str, &str); 2] = [("sqlite_sequence", "name"), ("sqlite_stat1", "tbl")];
 
 /// Rebuilds the table from its current definition `before` to `after`. `enforces_keys` is true if foreign keys are on.
 pub(super) fn rebuild(
@@ -84,7 +84,7 @@ fn copy(table: Table<'_>, before: &Definition, after: &Definition) -> Result<(),
     ))?;
 
     let mut entries = Vec::new();
-    for (book, column) in BOOKS {
+    for (book, column) in SYSTEM_TABLES {
         let names = Vec::from_iter(
             table
                 .pragma("table_info", book)?
@@ -111,7 +111,7 @@ fn copy(table: Table<'_>, before: &Definition, after: &Definition) -> Result<(),
     let temporary = table.rows(temporary, &named)?;
 
     table.run(&format!("DROP TABLE {name}"))?;
-    table.run(&made_in(table.database, &after.sql))?;
+    table.run(&create_sql(table.database, &after.sql))?;
     for (insert, rows) in &entries {
         rows.iter()
             .try_for_each(|row| table.for_each_row(insert, row, |_| ()))?;
@@ -122,15 +122,15 @@ fn copy(table: Table<'_>, before: &Definition, after: &Definition) -> Result<(),
     ))?;
     table.run(&format!("DROP TABLE {ROWS}"))?;
     for (_, sql) in &after.dependents {
-        table.run(&made_in(table.database, sql))?;
+        table.run(&create_sql(table.database, sql))?;
     }
     temporary
         .iter()
-        .try_for_each(|row| table.run(&made_in("temp", &text(&row[0]))))
+        .try_for_each(|row| table.run(&create_sql("temp", &text(&row[0]))))
 }
 
 /// Adds `IF NOT EXISTS` and the database name to a CREATE statement from the schema. SQLite stores neither addition.
-fn made_in(database: &str, sql: &str) -> String {
+fn create_sql(database: &str, sql: &str) -> String {
     let kind = tokens(sql).find(|token| token.is_any(&["TABLE", "INDEX", "TRIGGER"]));
     let (head, rest) = sql.split_at(kind.map_or(0, |kind| kind.end()));
     format!(

@@ -177,7 +177,7 @@ const PERMITTED: [&str; 164] = [
 ];
 
 /// Functions that sqld adds to libSQL, and that D1 lacks. Sorted, for binary search.
-const OF_SQLD: [&str; 11] = [
+const SQLD_FUNCTIONS: [&str; 11] = [
     "gen_random_uuid",
     "regexp",
     "regexp_capture",
@@ -192,17 +192,17 @@ const OF_SQLD: [&str; 11] = [
 ];
 
 pub(super) fn is_permitted(name: &str) -> bool {
-    PERMITTED.binary_search(&name).is_ok() || is_of_sqld(name)
+    PERMITTED.binary_search(&name).is_ok() || is_sqld_function(name)
 }
 
 /// Whether sqld adds this function to libSQL. D1's limits refuse such a function.
-pub(crate) fn is_of_sqld(name: &str) -> bool {
-    OF_SQLD.binary_search(&name).is_ok()
+pub(crate) fn is_sqld_function(name: &str) -> bool {
+    SQLD_FUNCTIONS.binary_search(&name).is_ok()
 }
 
 /// Returns `name` if it is an FTS5 function whose first argument is the table. That argument evaluates to a cursor number, and a
 /// number chosen by the client could name an exhausted cursor (CVE-2026-152923).
-pub(super) fn that_takes_table(name: &str) -> Option<&'static str> {
+pub(super) fn fts5_auxiliary(name: &str) -> Option<&'static str> {
     let functions = ["bm25", "fts5_get_locale", "highlight", "snippet"];
     functions.into_iter().find(|known| *known == name)
 }
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn the_list_is_in_order() {
         assert!(PERMITTED.is_sorted());
-        assert!(OF_SQLD.is_sorted());
+        assert!(SQLD_FUNCTIONS.is_sorted());
     }
 
     #[test]

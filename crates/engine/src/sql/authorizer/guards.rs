@@ -16,7 +16,7 @@ pub(super) const TERMS_MAX: usize = 32_000;
 /// SQLite's limit on the tables in one FROM clause.
 const JOINED_MAX: usize = 200;
 /// Column references are deduplicated only beyond this many.
-const COLUMNS_FEW: usize = 1000;
+const DEDUP_THRESHOLD: usize = 1000;
 /// Stack that compiling may take, of the 2 MiB of a thread. Each trigger and each action of a foreign key is compiled
 /// inside of the one that fires it.
 const STACK_BYTES_MAX: usize = 1 << 20;
@@ -66,7 +66,7 @@ impl Guards {
             }
             c::SQLITE_FUNCTION => {
                 let name = action.second.unwrap_or_default();
-                self.lacks_table = functions::that_takes_table(name);
+                self.lacks_table = functions::fts5_auxiliary(name);
                 self.terms.aggregates += usize::from(AGGREGATES.binary_search(&name).is_ok());
             }
             c::SQLITE_READ => self.terms.add_column(action),
@@ -89,7 +89,7 @@ struct Terms {
     aggregates: usize,
     /// Counts every mention of a column.
     columns: usize,
-    /// Each table's distinct columns, by name hash. The first `COLUMNS_FEW` references are not included.
+    /// Each table's distinct columns, by name hash. The first `DEDUP_THRESHOLD` references are not included.
     of_tables: Option<HashMap<u64, HashSet<u64>>>,
     /// The most distinct columns of any one table.
     widest: usize,
@@ -98,7 +98,7 @@ struct Terms {
 impl Terms {
     fn add_column(&mut self, action: &Action<'_>) {
         self.columns += 1;
-        if self.columns > COLUMNS_FEW {
+        if self.columns > DEDUP_THRESHOLD {
             let hash = |name: Option<&str>| xxh3_64(name.unwrap_or_default().as_bytes());
             let tables = self.of_tables.get_or_insert_default();
             let columns = tables.entry(hash(action.first)).or_default();
@@ -108,7 +108,7 @@ impl Terms {
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        let different = self.columns.min(COLUMNS_FEW + self.widest * JOINED_MAX);
+        let different = self.columns.min(DEDUP_THRESHOLD + self.widest * JOINED_MAX);
         if self.aggregates > TERMS_MAX || (self.aggregates > 0 && different > TERMS_MAX) {
             return Err(Refusal::Terms);
         }

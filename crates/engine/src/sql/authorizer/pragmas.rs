@@ -26,7 +26,7 @@ pub(crate) const DOUBLE_QUOTED_STRINGS: &str = "double_quoted_strings";
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pragma {
     /// Describes the database, whatever its argument. SQLite runs it.
-    Question,
+    Inspect,
     /// A number in the file's header, which is content like any other. SQLite reads and sets it.
     Header,
     /// A value that clients can read. Setting it does nothing, as in any non-empty database.
@@ -46,7 +46,7 @@ pub(crate) enum Pragma {
     /// [`DOUBLE_QUOTED_STRINGS`], which SQLite does not know.
     DoubleQuotes,
     /// Has no effect and returns no rows, like an unknown PRAGMA in SQLite.
-    Nothing,
+    NoOp,
 }
 
 /// A PRAGMA that a client sets for its connection.
@@ -134,15 +134,15 @@ pub(crate) static SETTINGS: [Setting; 33] = [
     Setting::flag("trusted_schema", 1).switch(),
     // The engine enforces `query_only` itself, because SQLite's flag is always on for readers.
     Setting::flag(QUERY_ONLY, 0),
-    Setting::tuning("busy_timeout", 0, |value| Some(small(value).max(0))).echoing(),
-    Setting::tuning("cache_size", -2000, |value| Some(small(value))),
-    Setting::tuning("cache_spill", SPILL_PAGES, |value| match small(value) {
+    Setting::tuning("busy_timeout", 0, |value| Some(int32(value).max(0))).echoing(),
+    Setting::tuning("cache_size", -2000, |value| Some(int32(value))),
+    Setting::tuning("cache_spill", SPILL_PAGES, |value| match int32(value) {
         0 if !is_on(value) => Some(0),
         pages => Some(pages.max(SPILL_PAGES)),
     }),
     Setting::flag("checkpoint_fullfsync", 0),
     Setting::tuning("default_cache_size", -2000, |value| {
-        Some(small(value).abs())
+        Some(int32(value).abs())
     }),
     Setting::flag("fullfsync", 0),
     Setting::tuning("hard_heap_limit", 0, not_negative).echoing(),
@@ -173,7 +173,7 @@ pub(crate) static SETTINGS: [Setting; 33] = [
     }),
     Setting::tuning("threads", 0, |value| Some(not_negative(value)?.min(8))).echoing(),
     Setting::tuning("wal_autocheckpoint", 1000, |value| {
-        Some(small(value).max(0))
+        Some(int32(value).max(0))
     })
     .echoing(),
 ];
@@ -186,7 +186,7 @@ fn not_negative(value: &str) -> Option<i64> {
 }
 
 /// Parses a 32-bit integer. As in SQLite, a value out of range gives 0.
-fn small(value: &str) -> i64 {
+fn int32(value: &str) -> i64 {
     i32::try_from(integer(value)).map_or(0, i64::from)
 }
 
@@ -198,7 +198,7 @@ fn word(words: &[&str], value: &str) -> Option<i64> {
 }
 
 /// PRAGMAs that inspect the database, and that D1 allows with any argument.
-const ASKED_IN_D1: [&str; 11] = [
+const INSPECT_IN_D1: [&str; 11] = [
     "foreign_key_check",
     "foreign_key_list",
     "index_info",
@@ -246,9 +246,9 @@ const BOOLEANS: [&str; 8] = ["0", "1", "false", "no", "off", "on", "true", "yes"
 pub(crate) fn find(name: &str) -> Pragma {
     let name = name.to_ascii_lowercase();
     match name.as_str() {
-        name if ASKED_IN_D1.contains(&name) => Pragma::Question,
+        name if INSPECT_IN_D1.contains(&name) => Pragma::Inspect,
         "collation_list" | "compile_options" | "freelist_count" | "function_list"
-        | "module_list" | "page_count" | "pragma_list" => Pragma::Question,
+        | "module_list" | "page_count" | "pragma_list" => Pragma::Inspect,
         "application_id" | "user_version" => Pragma::Header,
         "auto_vacuum" | "encoding" | "page_size" => Pragma::Fixed,
         "check_drops" => Pragma::CheckDrops,
@@ -271,7 +271,7 @@ pub(crate) fn find(name: &str) -> Pragma {
         DOUBLE_QUOTED_STRINGS => Pragma::DoubleQuotes,
         name => {
             let setting = SETTINGS.iter().find(|setting| setting.name == name);
-            setting.map_or(Pragma::Nothing, Pragma::Setting)
+            setting.map_or(Pragma::NoOp, Pragma::Setting)
         }
     }
 }
@@ -296,7 +296,7 @@ pub(super) fn judge(
         Err(Refusal::Pragma { name, why })
     };
     match (find(name), value) {
-        (Pragma::Question | Pragma::Header, _) | (Pragma::Fixed | Pragma::Guarded(_), None) => {
+        (Pragma::Inspect | Pragma::Header, _) | (Pragma::Fixed | Pragma::Guarded(_), None) => {
             Ok(Verdict::Allow)
         }
         (Pragma::Setting(setting), None) if setting.is_switch => Ok(Verdict::Allow),
@@ -311,7 +311,7 @@ pub(super) fn judge(
         (Pragma::DoubleQuotes, Some(value)) if !among(&BOOLEANS, value) => refused(
             "its value is neither ON nor OFF; set it to OFF to refuse double-quoted strings",
         ),
-        (Pragma::Fixed | Pragma::DoubleQuotes | Pragma::Nothing, _) => Ok(Verdict::Ignore),
+        (Pragma::Fixed | Pragma::DoubleQuotes | Pragma::NoOp, _) => Ok(Verdict::Ignore),
         (Pragma::Setting(_) | Pragma::Constant(_) | Pragma::DataVersion, _) if is_statement => {
             Ok(Verdict::Ignore)
         }
@@ -326,7 +326,7 @@ pub(super) fn judge(
 }
 
 fn is_in_d1(name: &str, value: Option<&str>) -> bool {
-    among(&ASKED_IN_D1, name)
+    among(&INSPECT_IN_D1, name)
         || match value {
             None => among(&READ_IN_D1, name) || among(&SET_IN_D1, name),
             Some(value) => among(&SET_IN_D1, name) && among(&BOOLEANS, value),

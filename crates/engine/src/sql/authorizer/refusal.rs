@@ -45,30 +45,30 @@ pub(crate) enum Refusal {
 
 impl Refusal {
     /// Returns D1's replacement for SQLite's message, if D1 has one and the client gets D1's messages.
-    pub(crate) fn in_words_of_d1(&self, policy: Policy) -> Option<&'static str> {
-        (*self == Self::Transaction && speaks_as_d1(policy)).then_some(D1_TRANSACTION)
+    pub(crate) fn d1_message(&self, policy: Policy) -> Option<&'static str> {
+        (*self == Self::Transaction && uses_d1_messages(policy)).then_some(D1_TRANSACTION)
     }
 
     /// Whether the refusal is reported as a plain SQLITE_ERROR, rather than as "not authorized".
     pub(crate) fn is_error(&self, policy: Policy) -> bool {
         let is_unknown =
             matches!(self, Self::Module { module, .. } if !among(&MODULES_REFUSED, module));
-        self.is_of_guard() || (is_unknown && !speaks_as_d1(policy))
+        self.is_from_guard() || (is_unknown && !uses_d1_messages(policy))
     }
 
-    fn is_of_guard(&self) -> bool {
+    fn is_from_guard(&self) -> bool {
         matches!(self, Self::Terms | Self::Depth | Self::Table(_))
     }
 
-    /// Returns the message, without offset and code. `sqlites` is SQLite's own message, which D1 uses too.
-    pub(crate) fn message(&self, policy: Policy, sqlites: &str) -> String {
+    /// Returns the message, without offset and code. `original` is SQLite's own message, which D1 uses too.
+    pub(crate) fn message(&self, policy: Policy, original: &str) -> String {
         match self {
-            Self::FunctionNotInD1(_) if speaks_as_d1(policy) => {
-                sqlites.replacen("not authorized to use", "no such", 1)
+            Self::FunctionNotInD1(_) if uses_d1_messages(policy) => {
+                original.replacen("not authorized to use", "no such", 1)
             }
-            _ if speaks_as_d1(policy) && !self.is_of_guard() => sqlites.to_owned(),
+            _ if uses_d1_messages(policy) && !self.is_from_guard() => original.to_owned(),
             Self::FunctionNotInD1(name) => {
-                Self::NotInD1(format!("the function {name}")).message(policy, sqlites)
+                Self::NotInD1(format!("the function {name}")).message(policy, original)
             }
             Self::Transaction => format!("not authorized: {}", transaction(policy)),
             Self::Attach => "not authorized: ATTACH and DETACH are refused, because a statement reaches one database \
@@ -113,7 +113,7 @@ impl Refusal {
 }
 
 /// Whether the client gets exactly what D1 would answer.
-pub(crate) fn speaks_as_d1(policy: Policy) -> bool {
+pub(crate) fn uses_d1_messages(policy: Policy) -> bool {
     policy.as_d1 && policy.rules == Rules::Request && !policy.is_connected
 }
 

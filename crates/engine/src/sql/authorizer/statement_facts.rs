@@ -4,7 +4,7 @@ use libsql_ffi as c;
 
 use super::pragmas::{self, Pragma};
 use super::{Action, StepCost, Verdict, among, volatility};
-use crate::sql::Touched;
+use crate::sql::VectorChanges;
 
 const CHECKS: [&str; 4] = [
     "integrity_check",
@@ -33,7 +33,7 @@ pub(crate) struct StatementFacts {
     /// The tables that are changed or indexed, and the indexes that are rebuilt, also through triggers and foreign keys.
     pub(crate) written: Vec<String>,
     /// One of its triggers calls `changes()`.
-    pub(crate) trigger_asks_changes: bool,
+    pub(crate) trigger_calls_changes: bool,
     /// The statement runs `integrity_check` or `quick_check`, as a PRAGMA or as a table.
     pub(crate) checks_integrity: bool,
     /// The statement is a VACUUM outside of a transaction.
@@ -51,7 +51,7 @@ pub(crate) struct StatementFacts {
     /// What the time of the statement's slowest step depends on.
     pub(crate) step: StepCost,
     /// What the statement does to the tables of vector indexes.
-    pub(crate) vectors: Touched,
+    pub(crate) vectors: VectorChanges,
 }
 
 impl StatementFacts {
@@ -60,7 +60,7 @@ impl StatementFacts {
         self.vectors.note(action, self.schema);
         self.step = self.step.max(StepCost::of(action));
         self.volatile |= volatility::is_volatile(action);
-        self.temporary |= action.fills_temporary();
+        self.temporary |= action.writes_temp();
         self.checks_integrity |= matches!(action.code, c::SQLITE_PRAGMA | c::SQLITE_READ)
             && action.first.is_some_and(|name| among(&CHECKS, name));
         match action.code {
@@ -73,7 +73,7 @@ impl StatementFacts {
                 self.note_written(action);
             }
             c::SQLITE_FUNCTION => {
-                self.trigger_asks_changes |=
+                self.trigger_calls_changes |=
                     self.rows && action.is_indirect && action.second == Some("changes");
             }
             c::SQLITE_SAVEPOINT => self.savepoint = true,

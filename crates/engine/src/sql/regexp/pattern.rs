@@ -116,7 +116,9 @@ impl Pattern {
     }
 
     pub(crate) fn is_match(&self, text: &str) -> Result<bool, Failure> {
-        self.regex.is_match(text).map_err(|_| self.gave_up(text))
+        self.regex
+            .is_match(text)
+            .map_err(|_| self.backtrack_error(text))
     }
 
     /// The groups of the first match at the byte `from` or later.
@@ -126,10 +128,10 @@ impl Pattern {
         from: usize,
     ) -> Result<Option<Captures<'t, str>>, Failure> {
         let found = self.regex.captures_from_pos(text, from);
-        found.map_err(|_| self.gave_up(text))
+        found.map_err(|_| self.backtrack_error(text))
     }
 
-    fn gave_up(&self, text: &str) -> Failure {
+    fn backtrack_error(&self, text: &str) -> Failure {
         Failure::Message(format!(
             "regexp pattern '{}' backtracks too much in a text of {} bytes; avoid nested repetitions, or anchor it with ^",
             shown(&self.source),

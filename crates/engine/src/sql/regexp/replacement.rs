@@ -12,7 +12,7 @@
 use fancy_regex::Captures;
 
 use super::syntax::{skip, take};
-use crate::ffi::{Failure, OwnMemory};
+use crate::ffi::{Failure, FunctionMemory};
 
 /// What to put in the place of each match.
 pub(crate) struct Replacement<'r> {
@@ -20,11 +20,11 @@ pub(crate) struct Replacement<'r> {
     /// The longest result.
     bytes_max: usize,
     /// Charges the result to the statement's memory.
-    memory: OwnMemory,
+    memory: FunctionMemory,
 }
 
 struct Output<'o> {
-    made: &'o mut String,
+    result: &'o mut String,
     case: Option<Case>,
     /// The case holds for the next character only.
     is_once: bool,
@@ -41,7 +41,7 @@ impl<'r> Replacement<'r> {
         Self {
             text,
             bytes_max,
-            memory: OwnMemory::default(),
+            memory: FunctionMemory::default(),
         }
     }
 
@@ -49,10 +49,10 @@ impl<'r> Replacement<'r> {
     pub(crate) fn append(
         &self,
         groups: &Captures<'_, str>,
-        made: &mut String,
+        result: &mut String,
     ) -> Result<bool, Failure> {
         let mut output = Output {
-            made,
+            result,
             case: None,
             is_once: false,
         };
@@ -71,10 +71,10 @@ impl<'r> Replacement<'r> {
             if written.is_none() {
                 return Ok(false);
             }
-            if output.made.len() > self.bytes_max {
+            if output.result.len() > self.bytes_max {
                 return Err(Failure::TooLong);
             }
-            if !self.memory.grow_to(output.made.len()) {
+            if !self.memory.grow_to(output.result.len()) {
                 return Err(Failure::NoMemory);
             }
         }
@@ -139,7 +139,7 @@ impl Output<'_> {
 
     fn push_str(&mut self, text: &str) {
         match self.case {
-            None => self.made.push_str(text),
+            None => self.result.push_str(text),
             Some(_) => text.chars().for_each(|plain| self.push(plain)),
         }
     }
@@ -151,7 +151,7 @@ impl Output<'_> {
             Some(Case::Lower) => single(plain.to_lowercase()),
             None => None,
         };
-        self.made.push(changed.unwrap_or(plain));
+        self.result.push(changed.unwrap_or(plain));
         if self.is_once {
             self.case = None;
         }

@@ -18,7 +18,7 @@ const REST: &[u8] = b"1610";
 const MISREAD_MIN: u64 = 18_446_744_073_709_550_592;
 
 /// Rewrites in place the numbers that SQLite would misread. `text` must begin outside a literal.
-pub(super) fn mend(text: &mut [u8]) {
+pub(super) fn rewrite(text: &mut [u8]) {
     let mut at = 0;
     while let Some((kind, bytes)) = first_token(&text[at..]) {
         let token = &mut text[at..at + bytes];
@@ -97,7 +97,7 @@ mod tests {
             ("1.8446744073709551001", "1.8446744073709551610"),
         ] {
             let mut text = sql.as_bytes().to_vec();
-            mend(&mut text);
+            rewrite(&mut text);
             assert_eq!(String::from_utf8(text).expect("a text"), mended);
         }
         for good in [
@@ -111,7 +111,7 @@ mod tests {
             "x.\"18446744073709551000\" -- 18446744073709551000",
         ] {
             let mut text = good.as_bytes().to_vec();
-            mend(&mut text);
+            rewrite(&mut text);
             assert_eq!(String::from_utf8(text).expect("a text"), good);
         }
     }

@@ -201,8 +201,8 @@ impl Contents {
     /// Returns how many columns have each value repeated `times` times in `now`, and how many were compared.
     fn columns_alike(&self, now: &Self, times: u64) -> (usize, usize) {
         // An automatic key never has a value twice.
-        let tells = |column: &Column| column.filled > 0 && !(column.is_automatic && times > 1);
-        let pairs = || self.pairs(now).filter(|(had, _)| tells(had));
+        let is_useful = |column: &Column| column.filled > 0 && !(column.is_automatic && times > 1);
+        let pairs = || self.pairs(now).filter(|(had, _)| is_useful(had));
         let alike = pairs().filter(|(had, has)| has.checksum == had.checksum.wrapping_mul(times));
         (alike.count(), pairs().count())
     }

@@ -87,14 +87,14 @@ impl<F> Dump<F> {
     }
 
     fn flush(&mut self) {
-        hand_over(&mut self.text, &mut self.output, &mut self.unwanted);
+        send_piece(&mut self.text, &mut self.output, &mut self.unwanted);
     }
 
     /// A dummy limit error, which is a sink's only way to stop a read.
     const STOP: AnswerLimit = AnswerLimit::Rows { max: 0 };
 }
 
-fn hand_over(text: &mut Vec<u8>, output: &mut DumpOutput, unwanted: &mut bool) {
+fn send_piece(text: &mut Vec<u8>, output: &mut DumpOutput, unwanted: &mut bool) {
     let piece = std::mem::replace(text, Vec::with_capacity(PIECE_CAPACITY));
     *unwanted = *unwanted || !piece.is_empty() && !output(Bytes::from(piece));
 }
@@ -121,7 +121,7 @@ impl<F: FnMut(&str) -> Option<f64>> ResultSink for Dump<F> {
         write_value_in_parts(&mut self.text, value, &mut self.reads, |text| {
             if text.len() >= PIECE_CAPACITY {
                 self.is_row_split = true;
-                hand_over(text, &mut self.output, &mut self.unwanted);
+                send_piece(text, &mut self.output, &mut self.unwanted);
             }
         });
     }

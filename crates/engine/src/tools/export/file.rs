@@ -25,7 +25,7 @@ use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
 
 /// How long to wait for another program's lock.
-const LOCKED_MAX: Duration = Duration::from_secs(10);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The deadline is very long, because the user is at the terminal and can interrupt.
 const FOREVER: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The page cache size, large enough for most files that are created from SQL.
@@ -97,7 +97,7 @@ impl SqliteFile {
         let setup = Setup {
             files: None,
             limits: &limits,
-            busy_timeout: LOCKED_MAX,
+            busy_timeout: BUSY_TIMEOUT,
         };
         let connection =
             Connection::open_plain(path, &setup).map_err(|code| FileError::Sqlite {

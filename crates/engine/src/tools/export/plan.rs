@@ -8,11 +8,11 @@ use tidemark_protocol::dump::{
 };
 
 use super::schema::{Object, Schema, Storage};
-use super::search_indexes::{Search, VectorIndexes};
+use super::search_indexes::{SearchKind, VectorIndexes};
 use crate::error::PlanError;
 
 /// D1's internal tables, which it refuses in an import.
-const TABLES_OF_D1: [&str; 3] = ["_cf_ALARM", "_cf_KV", "_cf_METADATA"];
+const D1_TABLES: [&str; 3] = ["_cf_ALARM", "_cf_KV", "_cf_METADATA"];
 
 /// Where SQLite keeps the counters of AUTOINCREMENT.
 const COUNTERS: &str = "sqlite_sequence";
@@ -49,7 +49,7 @@ pub(super) enum Insert {
 }
 
 /// The part of a schema that the options select for export.
-pub(super) struct Part<'s> {
+pub(super) struct Selection<'s> {
     pub(super) schema: &'s Schema,
     options: &'s DumpOptions,
     vectors: VectorIndexes<'s>,
@@ -66,7 +66,7 @@ impl Plan {
         }
         let vectors = VectorIndexes::of(schema);
         let is_shadow = |table: &Object| table.storage == Storage::Shadow;
-        let part = Part {
+        let part = Selection {
             schema,
             options,
             keeps_rowids: options.keeps_rowids
@@ -78,7 +78,7 @@ impl Plan {
         // Create all tables before the first row, unlike D1: a row may reference a table that was created later.
         let mut schema_is_writable = false;
         for object in exported.iter().filter(|_| part.has_schema()) {
-            if part.travels_as_it_is(object) {
+            if part.is_verbatim(object) {
                 if !std::mem::replace(&mut schema_is_writable, true) {
                     text.push_str("PRAGMA writable_schema=ON;\n");
                 }
@@ -165,7 +165,7 @@ impl Plan {
     }
 }
 
-impl Part<'_> {
+impl Selection<'_> {
     pub(super) fn has_schema(&self) -> bool {
         !self.options.no_schema
     }
@@ -183,15 +183,15 @@ impl Part<'_> {
     /// import may create them last, and exporting again then gives the same text.
     fn tables(&self) -> Vec<&Object> {
         let tables = self.schema.tables().filter(|table| self.has(table));
-        let (whole, mut exported): (Vec<_>, Vec<_>) = tables
-            .partition(|table| table.storage == Storage::Shadow || self.travels_as_it_is(table));
+        let (whole, mut exported): (Vec<_>, Vec<_>) =
+            tables.partition(|table| table.storage == Storage::Shadow || self.is_verbatim(table));
         for table in whole
             .iter()
             .filter(|table| table.storage != Storage::Shadow)
         {
             exported.push(table);
             let is_its = |shadow: &&&Object| {
-                shadow.storage == Storage::Shadow && shadow.keeps_content_of(&table.name)
+                shadow.storage == Storage::Shadow && shadow.is_shadow_of(&table.name)
             };
             exported.extend(whole.iter().filter(is_its));
         }
@@ -201,15 +201,15 @@ impl Part<'_> {
     /// Whether the export includes this table.
     fn has(&self, table: &Object) -> bool {
         let name = &*table.name;
-        if name.starts_with("sqlite_") || TABLES_OF_D1.contains(&name) {
+        if name.starts_with("sqlite_") || D1_TABLES.contains(&name) {
             return false;
         }
         if table.storage == Storage::Shadow {
             let mut owners = self.schema.tables();
-            let owner = owners.find(|owner| table.keeps_content_of(&owner.name));
-            return owner.is_some_and(|owner| self.travels_as_it_is(owner) && self.has(owner));
+            let owner = owners.find(|owner| table.is_shadow_of(&owner.name));
+            return owner.is_some_and(|owner| self.is_verbatim(owner) && self.has(owner));
         }
-        if self.vectors.keep(name) {
+        if self.vectors.owns(name) {
             // Vector index tables are exported only with both schema and data. Otherwise the import builds the index itself.
             let mut tables = self.vectors.tables_in(name);
             return self.has_schema() && self.has_data() && tables.any(|of| self.wants(of));
@@ -218,9 +218,9 @@ impl Part<'_> {
     }
 
     /// Whether a full-text table is exported verbatim: as a row of `sqlite_schema`, plus its shadow tables.
-    fn travels_as_it_is(&self, table: &Object) -> bool {
+    fn is_verbatim(&self, table: &Object) -> bool {
         let is_whole = self.has_schema() && self.has_data();
-        is_whole && Search::of(self.schema, table).is_some_and(Search::is_full_text)
+        is_whole && SearchKind::of(self.schema, table).is_some_and(SearchKind::is_full_text)
     }
 
     /// Plans the export of a table's rows, if it has its own. SQL that rebuilds the table instead goes to `rebuilds`.
@@ -233,12 +233,12 @@ impl Part<'_> {
             let mut rows = Table::new(&table.name, rowid, &columns, Insert::New);
             // Read in the table's order, not in that of a covering index.
             rows.select.push_str(" NOT INDEXED");
-            if let Some(only) = self.vectors.only(&table.name, |of| self.wants(of)) {
+            if let Some(only) = self.vectors.row_filter(&table.name, |of| self.wants(of)) {
                 rows.select.push_str(&only);
             }
             return Some(rows);
         }
-        if self.travels_as_it_is(table) {
+        if self.is_verbatim(table) {
             return None;
         }
         let is_filled = !self.has_schema() && self.schema.is_in_a_trigger(&table.name);
@@ -248,15 +248,17 @@ impl Part<'_> {
             Insert::New
         };
         let name = quoted(&table.name);
-        match Search::of(self.schema, table)? {
-            Search::Boxes => Some(Table::new(&table.name, None, &columns, insert)),
-            Search::OwnText => Some(Table::new(&table.name, Some("rowid"), &columns, insert)),
-            Search::OtherText | Search::NoText if is_filled => None,
-            Search::OtherText => {
+        match SearchKind::of(self.schema, table)? {
+            SearchKind::RTree => Some(Table::new(&table.name, None, &columns, insert)),
+            SearchKind::OwnContent => {
+                Some(Table::new(&table.name, Some("rowid"), &columns, insert))
+            }
+            SearchKind::ExternalContent | SearchKind::Contentless if is_filled => None,
+            SearchKind::ExternalContent => {
                 let _ = writeln!(rebuilds, "INSERT INTO {name}({name}) VALUES('rebuild');");
                 None
             }
-            Search::NoText => {
+            SearchKind::Contentless => {
                 let name = name.replace(['\n', '\r'], " ");
                 let _ = writeln!(
                     rebuilds,

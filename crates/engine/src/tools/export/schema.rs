@@ -216,7 +216,7 @@ impl Object {
     }
 
     /// Whether this shadow table belongs to the virtual table `table`, judging by its name up to the last underscore.
-    pub(super) fn keeps_content_of(&self, table: &str) -> bool {
+    pub(super) fn is_shadow_of(&self, table: &str) -> bool {
         let of = self.name.rsplit_once('_').map_or("", |(of, _)| of);
         of.eq_ignore_ascii_case(table)
     }

@@ -15,18 +15,18 @@ use super::schema::{Object, Schema, Storage};
 
 /// The kind of search index that a virtual table is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Search {
+pub(super) enum SearchKind {
     /// An FTS5 table that stores its own text.
-    OwnText,
+    OwnContent,
     /// An FTS5 table with external content, in another table or view.
-    OtherText,
+    ExternalContent,
     /// A contentless FTS5 table.
-    NoText,
+    Contentless,
     /// An R*Tree.
-    Boxes,
+    RTree,
 }
 
-impl Search {
+impl SearchKind {
     /// Classifies a virtual table by its shadow tables. Returns `None` for other tables, and for those that store nothing.
     pub(super) fn of(schema: &Schema, table: &Object) -> Option<Self> {
         if table.storage != Storage::Virtual {
@@ -34,16 +34,16 @@ impl Search {
         }
         let has = |part| schema.has_shadow(&table.name, part);
         if has("node") {
-            return Some(Self::Boxes);
+            return Some(Self::RTree);
         }
         if !has("config") {
             return None;
         }
         if has("content") {
-            return Some(Self::OwnText);
+            return Some(Self::OwnContent);
         }
-        let is_ink = |c: &char| !c.is_whitespace();
-        let folded = table.sql.chars().filter(is_ink).collect::<String>();
+        let is_visible = |c: &char| !c.is_whitespace();
+        let folded = table.sql.chars().filter(is_visible).collect::<String>();
         let folded = folded.to_ascii_lowercase();
         let is_empty = ["content=''", "content=\"\""].iter().any(|option| {
             // Match only after a comma or a parenthesis, so that text within another option does not count.
@@ -51,14 +51,17 @@ impl Search {
             ends.iter().any(|option| folded.contains(option))
         });
         Some(if is_empty {
-            Self::NoText
+            Self::Contentless
         } else {
-            Self::OtherText
+            Self::ExternalContent
         })
     }
 
     pub(super) fn is_full_text(self) -> bool {
-        matches!(self, Self::OwnText | Self::OtherText | Self::NoText)
+        matches!(
+            self,
+            Self::OwnContent | Self::ExternalContent | Self::Contentless
+        )
     }
 }
 
@@ -82,7 +85,7 @@ impl<'s> VectorIndexes<'s> {
     }
 
     /// Whether `table` is a vector index's shadow table, or the vector metadata table.
-    pub(super) fn keep(&self, table: &str) -> bool {
+    pub(super) fn owns(&self, table: &str) -> bool {
         table == SETTINGS || self.tables_in(table).next().is_some()
     }
 
@@ -96,7 +99,7 @@ impl<'s> VectorIndexes<'s> {
     }
 
     /// For the vector metadata table, returns a WHERE clause that selects the indexes of the `wanted` tables.
-    pub(super) fn only(&self, table: &str, wanted: impl Fn(&str) -> bool) -> Option<String> {
+    pub(super) fn row_filter(&self, table: &str, wanted: impl Fn(&str) -> bool) -> Option<String> {
         let indexes = self.indexes.iter().filter(|index| wanted(&index.table));
         let names: Vec<_> = indexes.map(|index| quote_text(&index.name)).collect();
         (table == SETTINGS).then(|| format!(" WHERE name IN ({})", names.join(",")))

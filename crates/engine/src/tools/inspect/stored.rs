@@ -2,14 +2,14 @@
 
 use std::io;
 
-use tidemark_host::{DiskPath, if_there};
+use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use super::wal::Frames;
 use super::{Content, read_if_there};
 use crate::files::finding::Severity;
 use crate::files::positions_journal;
-use crate::files::{MAIN, POSITIONS, WAL, is_marked, set_aside};
+use crate::files::{MAIN, POSITIONS, WAL, is_marked_damaged, set_aside};
 
 /// The files of a database that no process has open. Only the checksum of the pages says which position they hold.
 #[derive(derive_more::Debug)]
@@ -27,7 +27,7 @@ impl Stored {
     /// aside. `None`: the database has no files.
     pub fn open(directory: &DiskPath, id: LocalId) -> Option<Self> {
         let path = |name| match set_aside(directory, name) {
-            aside if is_marked(directory) && aside.exists() => aside,
+            aside if is_marked_damaged(directory) && aside.exists() => aside,
             _ => directory.join(name),
         };
         let (main, positions) = (path(MAIN), path(POSITIONS));
@@ -80,7 +80,7 @@ impl Stored {
 
 fn content(main: &DiskPath, wal: &DiskPath) -> io::Result<Content> {
     let main = main.open()?;
-    let frames = match if_there(wal.open())? {
+    let frames = match if_exists(wal.open())? {
         Some(file) => Frames::read(&file, wal)?,
         None => Frames::default(),
     };

@@ -132,7 +132,7 @@ impl Frames {
         // The frames since the last commit frame.
         let mut open = Vec::new();
         while self.frame(offset, length, &mut frame)? && &frame[8..16] == salt {
-            let next = checked(sum, &frame);
+            let next = frame_checksum(sum, &frame);
             if next != sum.stored(&frame[16..24]) {
                 break;
             }
@@ -146,12 +146,12 @@ impl Frames {
                 self.end = offset;
             }
         }
-        self.tail = self.look_behind(path, length, salt, offset, sum)?;
+        self.tail = self.check_tail(path, length, salt, offset, sum)?;
         Ok(())
     }
 
     /// Checks the WAL's tail at `offset`, after the last valid frame, for damage or an unfinished transaction.
-    fn look_behind(
+    fn check_tail(
         &self,
         path: &DiskPath,
         length: u64,
@@ -172,7 +172,7 @@ impl Frames {
             );
             return Ok(torn.then(|| finding.unfinished()));
         }
-        let (stored, computed) = (sum.stored(&frame[16..24]), checked(sum, &frame));
+        let (stored, computed) = (sum.stored(&frame[16..24]), frame_checksum(sum, &frame));
         let number = (offset - HEADER_BYTES as u64) / FRAME_BYTES as u64 + 1;
         if &frame[8..16] == salt {
             let found = format!("frame {number} with checksum {}", stored.text());
@@ -184,7 +184,7 @@ impl Frames {
         let mut before = stored;
         while self.frame(later, length, &mut frame)? {
             let is_present = &frame[8..16] == salt;
-            let follows = checked(before, &frame) == before.stored(&frame[16..24]);
+            let follows = frame_checksum(before, &frame) == before.stored(&frame[16..24]);
             if is_present && follows {
                 let found = format!("frame {number} with another salt, and frames behind it");
                 let expected = format!("salt {}", hex(salt));
@@ -226,6 +226,6 @@ impl Frames {
     }
 }
 
-fn checked(before: Sum, frame: &[u8]) -> Sum {
+fn frame_checksum(before: Sum, frame: &[u8]) -> Sum {
     before.over(&frame[..8]).over(&frame[FRAME_HEADER_BYTES..])
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use tidemark_protocol::cluster::{ClusterMap, Counted};
+use tidemark_protocol::cluster::{ClusterMap, CommitScope};
 use tidemark_protocol::node::{
     DatabaseList, DeletedDatabase, FirstAnswer, ListDatabases, NodeStatus, Outcome, RevokedToken,
 };
@@ -102,21 +102,25 @@ impl Caller<'_> {
     /// Counts the transactions of the databases on which the request has a right.
     async fn commits(&self) -> u64 {
         if self.sees_all() {
-            return self.guard.node.commits(Counted::All).await;
+            return self.guard.node.commits(CommitScope::All).await;
         }
         let Ok(Permissions::Granted(grants)) = &self.permissions else {
             return 0;
         };
         let Some(names) = grants.names() else {
             let matches = |id, name: &str| grants.of(id, || name.into()) != Rights::NONE;
-            return self.guard.node.commits(Counted::Matching(&matches)).await;
+            return self
+                .guard
+                .node
+                .commits(CommitScope::Matching(&matches))
+                .await;
         };
         let resolve = |name| self.guard.node.resolve(name);
         let mut listed: Vec<_> = names.into_iter().filter_map(resolve).collect();
         listed.retain(|database| self.rights(*database) != Rights::NONE);
         listed.sort_unstable();
         listed.dedup();
-        self.guard.node.commits(Counted::Listed(&listed)).await
+        self.guard.node.commits(CommitScope::Listed(&listed)).await
     }
 
     /// Lists only the deleted databases that the request may undelete.

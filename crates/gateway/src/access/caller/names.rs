@@ -19,7 +19,7 @@ impl Caller<'_> {
     pub fn resolve(&self, name_or_id: &str, options: &RequestOptions) -> Option<DatabaseId> {
         let found = self.guard.node.resolve(name_or_id);
         *self.found.lock() = found;
-        let allowed = self.may_have(name_or_id, found, options);
+        let allowed = self.may_access(name_or_id, found, options);
         found.filter(|_| allowed)
     }
 
@@ -42,14 +42,14 @@ impl Caller<'_> {
         options: &RequestOptions,
     ) -> Result<Option<DatabaseInfo>, Failure> {
         let node = &self.guard.node;
-        match self.may_have(name_or_id, node.resolve(name_or_id), options) {
+        match self.may_access(name_or_id, node.resolve(name_or_id), options) {
             true => node.database(name_or_id).await,
             false => Ok(None),
         }
     }
 
     /// Whether the request has the right that it needs on `name_or_id`, which resolved to `found`.
-    fn may_have(
+    fn may_access(
         &self,
         name_or_id: &str,
         found: Option<DatabaseId>,
@@ -104,12 +104,12 @@ impl Access for Caller<'_> {
         self.refused.get().cloned().map_or(Ok(()), Err)
     }
 
-    fn names_another(&self, name: &str) -> bool {
+    fn is_name_reassigned(&self, name: &str) -> bool {
         let (found, now) = (*self.found.lock(), self.guard.node.resolve(name));
         found.zip(now).is_some_and(|(found, now)| found != now)
     }
 
-    fn forget_rights(&self) {
+    fn clear_cached_rights(&self) {
         *self.cached.lock() = None;
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
 use tidemark_host::Deadline;
-use tidemark_protocol::node::{Gives, Performed, Rule, Target};
+use tidemark_protocol::node::{Exposes, OperationResult, Rule, Target};
 use tidemark_protocol::{
     Call, DatabaseId, Failure, FailureKind, Operation, RequestId, Right, Rights,
 };
@@ -18,17 +18,17 @@ use crate::usage;
 
 impl Caller<'_> {
     /// Performs an operation that changes nothing. `T` is the type of its result.
-    pub async fn ask<T: TryFrom<Performed>>(
+    pub async fn ask<T: TryFrom<OperationResult>>(
         &self,
         operation: Operation,
         options: &RequestOptions,
     ) -> Result<T, Failure> {
         let performed = self.perform(operation, options.for_work()?, None).await;
-        performed.map(Performed::into_result)
+        performed.map(OperationResult::into_result)
     }
 
     /// Performs an operation that may change something. A timeout is reported as an unknown outcome.
-    pub async fn change<T: TryFrom<Performed>>(
+    pub async fn change<T: TryFrom<OperationResult>>(
         &self,
         operation: Operation,
         options: &RequestOptions,
@@ -38,14 +38,14 @@ impl Caller<'_> {
     }
 
     /// Like [`Self::change`], for a job that has a deadline of its own.
-    pub async fn run<T: TryFrom<Performed>>(
+    pub async fn run<T: TryFrom<OperationResult>>(
         &self,
         operation: Operation,
         deadline: Deadline,
         request: Option<RequestId>,
     ) -> Result<T, Failure> {
         let performed = await_outcome(deadline.limit, self.perform(operation, deadline, request));
-        performed.await.map(Performed::into_result)
+        performed.await.map(OperationResult::into_result)
     }
 
     fn perform(
@@ -53,7 +53,7 @@ impl Caller<'_> {
         mut operation: Operation,
         deadline: Deadline,
         request: Option<RequestId>,
-    ) -> BoxFuture<'_, Result<Performed, Failure>> {
+    ) -> BoxFuture<'_, Result<OperationResult, Failure>> {
         Box::pin(async move {
             let sent = count_output(&mut operation);
             let rule = operation.rule();
@@ -79,7 +79,7 @@ impl Caller<'_> {
                 None => work.await,
             };
             let used = match (&performed, sent) {
-                (Ok(Performed::Answer(import)), _) if !import.repeated => {
+                (Ok(OperationResult::Answer(import)), _) if !import.repeated => {
                     Some(usage::of_answer(&import.tally, 0))
                 }
                 (_, sent) => sent.map(|bytes| usage::sent(0, bytes.load(Ordering::Relaxed))),
@@ -101,9 +101,9 @@ impl Caller<'_> {
             Target::Pattern(pattern) => self.check_pattern(pattern, rule.right)?,
             Target::Cluster(_) | Target::Lineage(_) => self.check_everywhere(rule.right)?,
         }
-        match rule.gives {
-            Gives::Nothing | Gives::Rows => {}
-            Gives::Past(what) | Gives::PastRows(what) | Gives::Pages(what) => {
+        match rule.exposes {
+            Exposes::Nothing | Exposes::Rows => {}
+            Exposes::Past(what) | Exposes::PastRows(what) | Exposes::Pages(what) => {
                 self.check_history(what)?
             }
         }
@@ -147,8 +147,12 @@ impl Caller<'_> {
             Target::Database(id) | Target::Renamed(id, _) | Target::Lineage(id) => self.object(id),
             Target::Name(name) | Target::Cluster(name) => Object::named(name),
             Target::Pattern(pattern) => Object::named(&pattern.to_string()),
-            Target::Template(from) => Object::named(&from.name).out_of(Some(from.template.clone())),
-            Target::Copy(source, name) => Object::named(name).out_of(self.guard.node.name(source)),
+            Target::Template(from) => {
+                Object::named(&from.name).with_source(Some(from.template.clone()))
+            }
+            Target::Copy(source, name) => {
+                Object::named(name).with_source(self.guard.node.name(source))
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 //! migrations and exports reach a suspended one.
 
 use tidemark_protocol::attributes::DatabaseAccess;
-use tidemark_protocol::node::Performed;
+use tidemark_protocol::node::OperationResult;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right, Rights, failure_texts};
 
 use super::Caller;
@@ -11,7 +11,7 @@ use crate::access::audit::Object;
 
 /// A signed token's rights on one database.
 #[derive(Clone, Copy)]
-pub(super) struct KnownRights {
+pub(super) struct CachedRights {
     pub(super) database: DatabaseId,
     pub(super) rights: Rights,
     /// The rights that the token would have if the database had no restrictions.
@@ -47,8 +47,8 @@ impl Caller<'_> {
         grants: &Grants,
         database: DatabaseId,
         granted: Rights,
-    ) -> KnownRights {
-        let mut known = KnownRights {
+    ) -> CachedRights {
+        let mut known = CachedRights {
             database,
             rights: granted,
             granted,
@@ -118,12 +118,17 @@ impl Caller<'_> {
             || Object::named("*"),
             |(uuid, name)| Object::database(Some(name.to_owned()), uuid),
         );
-        let minted = std::future::ready(Ok(Performed::Nothing(())));
+        let minted = std::future::ready(Ok(OperationResult::Nothing(())));
         // `audited` only returns the result of `minted`, which cannot fail.
         let _ = self
             .guard
             .audit
-            .audited("mint", self.who.clone(), object.out_of(Some(token)), minted)
+            .audited(
+                "mint",
+                self.who.clone(),
+                object.with_source(Some(token)),
+                minted,
+            )
             .await;
     }
 }

@@ -117,8 +117,8 @@ impl Caller<'_> {
         });
         let (transaction, holder) = ((database, step.transaction), self.holder(database));
         let ends = matches!(step.action, Action::Commit | Action::RollBack);
-        let is_new =
-            allowed.and_then(|()| holder.map_or(Ok(false), |holder| self.may_take(&step, holder)));
+        let is_new = allowed
+            .and_then(|()| holder.map_or(Ok(false), |holder| self.check_owner(&step, holder)));
         let (is_new, allowed) = (matches!(is_new, Ok(true)), is_new.map(drop));
         let done = if_allowed(allowed, move || self.guard.node.step(step));
         let done = done.map_ok(move |mut result| {
@@ -177,7 +177,7 @@ impl Caller<'_> {
     }
 
     /// Refuses a step in another token's transaction. Returns whether the step begins one that had no owner.
-    fn may_take(&self, step: &Step, holder: Holder) -> Result<bool, Failure> {
+    fn check_owner(&self, step: &Step, holder: Holder) -> Result<bool, Failure> {
         let transaction = (step.database, step.transaction);
         let owners = &self.guard.owners;
         let is_new = match step.action {

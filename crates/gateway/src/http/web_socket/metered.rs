@@ -32,7 +32,7 @@ const BYTES_PER_MS_MIN: u64 = 32;
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
     #[error("a large message came before a hello was accepted")]
-    Stranger,
+    Unauthenticated,
     #[error("a large message came too slowly")]
     Slow,
 }
@@ -143,7 +143,7 @@ impl<T> Metered<T> {
     }
 
     /// Records that the library has freed its buffers, and releases the permit of a large message.
-    pub(super) fn forget_buffers(&mut self) {
+    pub(super) fn buffers_freed(&mut self) {
         (self.frames.has_grown, self.state) = (false, State::Small);
     }
 
@@ -202,7 +202,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
         loop {
             if let State::Waiting(permit) = &mut this.state {
                 if !this.takes_large_messages {
-                    return Poll::Ready(Err(io::Error::other(Refused::Stranger)));
+                    return Poll::Ready(Err(io::Error::other(Refused::Unauthenticated)));
                 }
                 let permit = ready!(permit.as_mut().poll(context));
                 this.state = State::Large(Box::new((permit, Box::pin(sleep(GRACE)))));

@@ -44,7 +44,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Socket<T> {
             timeout(SEND_WAIT, self.flush()).await.ok()?.ok()?;
             let config = *self.get_config();
             let mut io = self.0.take()?.into_inner();
-            io.forget_buffers();
+            io.buffers_freed();
             *self = Self::open(io, config).await;
             Some(())
         })

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::http::sockets::SocketPermit;
-use crate::serve::{LAST_MESSAGE_WAIT, Permit, Place};
+use crate::serve::{LAST_MESSAGE_WAIT, Permit, Slot};
 
 /// The largest chunk passed to hyper, which would queue a chunk of any size at once and so hide a stall.
 const PIECE_BYTES_MAX: usize = 16 << 10;
@@ -30,7 +30,7 @@ tokio::task_local! {
 
 /// The state of one HTTP/2 stream. It lives until the last chunk of the response is written or dropped.
 pub(super) struct Stream {
-    place: Mutex<Place>,
+    slot: Mutex<Slot>,
     /// When the last chunk was passed to hyper. `None` while the node produces the next one.
     waits_for_client_since: Mutex<Option<Instant>>,
     _alive: oneshot::Sender<()>,
@@ -43,13 +43,13 @@ impl Stream {
     }
 
     pub(super) fn has_permit(&self) -> bool {
-        self.place.lock().connection.is_some()
+        self.slot.lock().connection.is_some()
     }
 
     /// Releases the stream's permit, and holds a socket permit instead.
     pub(super) fn stay_open(&self, permit: &SocketPermit) {
-        let mut place = self.place.lock();
-        (place.connection, place.socket) = (None, Some(permit.clone()));
+        let mut slot = self.slot.lock();
+        (slot.connection, slot.socket) = (None, Some(permit.clone()));
     }
 }
 
@@ -63,9 +63,9 @@ pub(super) async fn run(
 ) {
     let (alive, gone) = oneshot::channel();
     let stream = Arc::new(Stream {
-        place: Mutex::new(Place {
+        slot: Mutex::new(Slot {
             connection: permit,
-            ..Place::default()
+            ..Slot::default()
         }),
         waits_for_client_since: Mutex::default(),
         _alive: alive,
@@ -76,7 +76,7 @@ pub(super) async fn run(
         sleep(LAST_MESSAGE_WAIT).await;
         if weak
             .upgrade()
-            .is_none_or(|it| it.place.lock().socket.is_none())
+            .is_none_or(|it| it.slot.lock().socket.is_none())
         {
             pending::<()>().await;
         }

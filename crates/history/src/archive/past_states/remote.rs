@@ -14,7 +14,7 @@ use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{Failure, LocalId, PAGE_SIZE, PageNo, Position};
 
 use super::pages::snapshot_of;
-use super::{PastPages, PastState, Wanted};
+use super::{PastPages, PastState, StateRequest};
 use crate::archive::files::failed;
 use crate::archive::{Archive, HistoryError, disk_space};
 
@@ -57,7 +57,7 @@ impl Archive {
     ) -> BoxFuture<'_, Result<PastState, HistoryError>> {
         Box::pin(async move {
             let (database, position) = remote.key();
-            let wanted = Wanted::new(database, position, None);
+            let wanted = StateRequest::new(database, position, None);
             if let Some(state) = self.cached_state(&wanted).await {
                 return Ok(state);
             }

@@ -16,7 +16,7 @@ async fn branch(voter: &Voter, origin: Origin) -> Origin {
     };
     let archive = &voter.archive;
     archive.link(link, archive.now_ms()).await.unwrap();
-    archive.pins.forget_requests();
+    archive.pins.clear_requests();
     Origin {
         database,
         position: origin.first(),

@@ -157,7 +157,7 @@ async fn backup_of_a_branch_needs_its_parent_until_the_origin_expires() {
     assert!(!passes().await);
 
     voter.delete(parent.id()).await;
-    archive.pins.forget_requests();
+    archive.pins.clear_requests();
     // The first sweep notices the deletion.
     for is_kept in [true, false] {
         archive.sweep_older(&*voter, Duration::ZERO).await;

@@ -43,7 +43,7 @@ pub(super) struct Parameters<'u> {
     at: Text<'u>,
     unless: Text<'u>,
     /// A parameter is unknown, or is there twice. The token is checked before this is reported.
-    mistake: Option<Failure>,
+    first_error: Option<Failure>,
 }
 
 /// A parsed GET query.
@@ -69,13 +69,13 @@ impl<'u> Parameters<'u> {
                 "unless" => &mut all.unless,
                 _ => {
                     let reason = "is none of sql, params, values, after, at, unless and token";
-                    all.mistake
+                    all.first_error
                         .get_or_insert_with(|| invalid_property(&name, reason));
                     continue;
                 }
             };
             if place.replace(value).is_some() {
-                all.mistake
+                all.first_error
                     .get_or_insert_with(|| invalid_property(&name, "is given twice"));
             }
         }
@@ -90,7 +90,7 @@ impl<'u> Parameters<'u> {
             );
             return Err(Failure::too_large(text));
         }
-        self.mistake.take().map_or(Ok(()), Err)?;
+        self.first_error.take().map_or(Ok(()), Err)?;
         let options = self.options(head, limits)?;
         let unless = parsed("unless", &self.unless)?;
         if unless.is_some() && matches!(options.freshness, Freshness::At(_)) {

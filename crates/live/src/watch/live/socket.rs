@@ -21,7 +21,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use tidemark_apps::App;
 use tidemark_gateway::access::Credential;
-use tidemark_gateway::http::admission::cut_off;
+use tidemark_gateway::http::admission::memory_failure;
 use tidemark_gateway::http::paths::parse_fields;
 use tidemark_gateway::http::web_socket::{HELLO_WAIT, Socket, Upgrade, close};
 use tidemark_protocol::Failure;
@@ -394,5 +394,5 @@ fn unreadable(error: &SocketError) -> Failure {
         let text = format!("the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes");
         return Failure::too_large(text);
     }
-    cut_off(error).unwrap_or_else(|| malformed(error))
+    memory_failure(error).unwrap_or_else(|| malformed(error))
 }

@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 use crate::api::LiveGateway;
 use crate::apps::subscription::NamedQueries;
 use crate::watch::message::{Message, without_confirmations};
-use crate::watch::search::{Found, Open, Search, handed_back};
+use crate::watch::search::{AnySource, OpenSource, Search, local_source_ended};
 use crate::watch::tokens::{Registration, Throttle};
 
 /// The maximum number of watches per connection. The source enforces it too, but a connection may have no source.
@@ -34,7 +34,7 @@ pub(super) const WATCHES_MAX: usize = 256;
 /// The maximum total size of a connection's watch messages, including their tokens.
 const WATCHES_BYTES_MAX: usize = 1 << 20;
 
-type Source = Found<Box<dyn Subscription>>;
+type Source = AnySource<Box<dyn Subscription>>;
 
 pub(super) struct Watches {
     pub(super) search: Search<ValueForm>,
@@ -45,9 +45,9 @@ pub(super) struct Watches {
     /// The connection's own token.
     own: Option<Registration>,
     /// The watch whose token is used to search for a source, if the connection has no token.
-    lender: Option<u64>,
+    token_watch: Option<u64>,
     /// The values are boxed, because a `BTreeMap` node allocates room for eleven of them.
-    watches: BTreeMap<u64, Box<Watched>>,
+    watches: BTreeMap<u64, Box<WatchEntry>>,
     /// The newest bookmark that the client has received or requested.
     floor: Option<Bookmark>,
     /// Watches that have failed, whose errors are yet to be sent to the client.
@@ -56,7 +56,7 @@ pub(super) struct Watches {
     throttle: Throttle,
 }
 
-struct Watched {
+struct WatchEntry {
     /// The client's watch request. Its `etag` is updated with each result.
     message: WatchMessage,
     is_answered: bool,
@@ -64,7 +64,7 @@ struct Watched {
     registration: Registration,
 }
 
-impl Open for ValueForm {
+impl OpenSource for ValueForm {
     type Local = Box<dyn Subscription>;
     const ROUTE: Route = Route::Live;
     const UPGRADES: bool = true;
@@ -96,7 +96,7 @@ impl Watches {
             source: None,
             candidate: None,
             own: None,
-            lender: None,
+            token_watch: None,
             watches: BTreeMap::new(),
             floor: None,
             ended: VecDeque::new(),
@@ -171,7 +171,9 @@ impl Watches {
     }
 
     fn relay_token(&mut self, id: Option<u64>, credential: &Credential) {
-        if let (Some(Found::There(relay)), Some(token)) = (&mut self.source, credential.token()) {
+        if let (Some(AnySource::Relayed(relay)), Some(token)) =
+            (&mut self.source, credential.token())
+        {
             relay.send(&[ClientMessage::Token {
                 id,
                 token: token.to_owned(),
@@ -197,7 +199,7 @@ impl Watches {
             .await?
         {
             Ok(source) => self.attach(source).map(|()| None),
-            Err(pointer) => Ok(Some(pointer)),
+            Err(redirect) => Ok(Some(redirect)),
         }
     }
 
@@ -235,12 +237,12 @@ impl Watches {
             return Err(Failure::too_large(text));
         }
         let id = message.id;
-        if let Some(Found::There(relay)) = &mut self.source {
+        if let Some(AnySource::Relayed(relay)) = &mut self.source {
             relay.send(&[ClientMessage::Watch(message.clone())]);
         }
         self.watches.insert(
             id,
-            Box::new(Watched {
+            Box::new(WatchEntry {
                 message,
                 is_answered: false,
                 bytes,
@@ -256,11 +258,15 @@ impl Watches {
             return;
         }
         match &mut self.source {
-            Some(Found::Here(subscription)) => subscription.unwatch(id),
-            Some(Found::There(relay)) => relay.send(&[ClientMessage::Unwatch { id }]),
+            Some(AnySource::Here(subscription)) => subscription.unwatch(id),
+            Some(AnySource::Relayed(relay)) => relay.send(&[ClientMessage::Unwatch { id }]),
             None => {}
         }
-        if self.lender.take_if(|lender| *lender == id).is_some() {
+        if self
+            .token_watch
+            .take_if(|token_watch| *token_watch == id)
+            .is_some()
+        {
             self.search.cancel();
         }
         if !self.is_admitted() {
@@ -271,8 +277,8 @@ impl Watches {
     pub(super) fn reach(&mut self, bookmark: Bookmark) -> Result<(), Failure> {
         self.raise_floor(bookmark);
         match &mut self.source {
-            Some(Found::Here(subscription)) => subscription.reach(bookmark)?,
-            Some(Found::There(relay)) => relay.send(&[ClientMessage::Reach { bookmark }]),
+            Some(AnySource::Here(subscription)) => subscription.reach(bookmark)?,
+            Some(AnySource::Relayed(relay)) => relay.send(&[ClientMessage::Reach { bookmark }]),
             None => {}
         }
         Ok(())
@@ -344,15 +350,15 @@ impl Watches {
     /// Waits for one event of the source, or of the search for one.
     async fn step(&mut self) -> Result<Option<Message>, Failure> {
         self.throttle.wait().await?;
-        self.nominate();
+        self.probe_local();
         let received = match (&mut self.source, &mut self.candidate) {
             (None, _) => return Box::pin(self.find_source()).await,
-            (Some(Found::Here(subscription)), _) => {
+            (Some(AnySource::Here(subscription)), _) => {
                 let update = subscription.next().await;
                 self.message_of(update)
             }
-            (Some(Found::There(relay)), None) => relay.next().await,
-            (Some(Found::There(relay)), Some(candidate)) => tokio::select! {
+            (Some(AnySource::Relayed(relay)), None) => relay.next().await,
+            (Some(AnySource::Relayed(relay)), Some(candidate)) => tokio::select! {
                 biased;
                 update = candidate.next() => {
                     // Subscribe again: the relay may have advanced, and only a new subscription accepts a minimum bookmark.
@@ -360,14 +366,14 @@ impl Watches {
                     let fresh = caught_up.then(|| self.subscribe_here()).flatten();
                     self.candidate = None;
                     if let Some(subscription) = fresh {
-                        self.attach(Found::Here(subscription))?;
+                        self.attach(AnySource::Here(subscription))?;
                     }
                     Ok(None)
                 }
                 received = relay.next() => received,
             },
         };
-        received.or_else(|failure| self.lose(failure).map(|()| None))
+        received.or_else(|failure| self.source_lost(failure).map(|()| None))
     }
 
     fn message_of(&mut self, update: Update) -> Result<Option<Message>, Failure> {
@@ -402,17 +408,17 @@ impl Watches {
             }
             Update::Stale(reason) => Ok(Message::Stale(reason)),
             Update::Refused { id, failure } => Ok(Message::Error(Some(id), failure)),
-            Update::Forward(_) => Err(handed_back()),
+            Update::Forward(_) => Err(local_source_ended()),
             Update::Failed(failure) => Err(failure),
         };
         message.map(Some)
     }
 
     /// While relaying, periodically opens an empty local subscription to test whether this node has caught up.
-    fn nominate(&mut self) {
-        if let (Some(Found::There(_)), None, Some(floor)) =
+    fn probe_local(&mut self) {
+        if let (Some(AnySource::Relayed(_)), None, Some(floor)) =
             (&self.source, &self.candidate, self.floor)
-            && self.search.may_return(false).is_some()
+            && self.search.should_try_local(false).is_some()
             && let Some(mut candidate) = self.subscribe_here()
             && candidate.reach(floor).is_ok()
         {
@@ -427,18 +433,18 @@ impl Watches {
 
     async fn find_source(&mut self) -> Result<Option<Message>, Failure> {
         if self.search.is_for_node {
-            return Err(handed_back());
+            return Err(local_source_ended());
         }
-        let (lender, registration) = match (&self.own, self.watches.first_key_value()) {
+        let (token_watch, registration) = match (&self.own, self.watches.first_key_value()) {
             (Some(own), _) => (None, own),
             (None, Some((id, watched))) => (Some(*id), &watched.registration),
             (None, None) => return pending().await,
         };
-        let wanted = || {
-            self.lender = lender;
+        let spec = || {
+            self.token_watch = token_watch;
             (self.form, registration.credential().for_its_database())
         };
-        match (self.search.next(wanted).await, self.lender) {
+        match (self.search.next(spec).await, self.token_watch) {
             (Ok(Ok(source)), _) => self.attach(source)?,
             (Ok(Err(reason)), _) => return Ok(Some(Message::Stale(reason))),
             (Err(failure), Some(id)) if matches!(failure.kind.status(), 401 | 403) => {
@@ -461,10 +467,10 @@ impl Watches {
             .own
             .as_ref()
             .and_then(|own| own.credential().user().cloned())
-            && let Found::Here(inner) = source
+            && let AnySource::Here(inner) = source
         {
             let database = self.search.uuid.expect("a source names its database");
-            source = Found::Here(NamedQueries::new(
+            source = AnySource::Here(NamedQueries::new(
                 &self.search.gateway,
                 &user,
                 database,
@@ -472,10 +478,10 @@ impl Watches {
             ));
         }
         match &mut source {
-            Found::Here(subscription) => self
+            AnySource::Here(subscription) => self
                 .floor
                 .map_or(Ok(()), |floor| subscription.reach(floor))?,
-            Found::There(relay) => {
+            AnySource::Relayed(relay) => {
                 let reach = self.floor.map(|bookmark| ClientMessage::Reach { bookmark });
                 let watches = self
                     .watches
@@ -484,7 +490,7 @@ impl Watches {
                 relay.send(&Vec::from_iter(reach.into_iter().chain(watches)));
             }
         }
-        (self.source, self.lender) = (Some(source), None);
+        (self.source, self.token_watch) = (Some(source), None);
         for id in self.ids() {
             if let Err(failure) = self.run_here(id) {
                 self.end(id, failure);
@@ -495,7 +501,7 @@ impl Watches {
 
     /// Checks the right to a watch and begins it, if the source is this node.
     fn run_here(&mut self, id: u64) -> Result<(), Failure> {
-        let (Some(Found::Here(subscription)), Some(database)) =
+        let (Some(AnySource::Here(subscription)), Some(database)) =
             (&mut self.source, self.search.uuid)
         else {
             return Ok(());
@@ -523,10 +529,10 @@ impl Watches {
         }
     }
 
-    fn lose(&mut self, failure: Failure) -> Result<(), Failure> {
+    fn source_lost(&mut self, failure: Failure) -> Result<(), Failure> {
         self.candidate = None;
-        let was_here = matches!(self.source.take(), Some(Found::Here(_)));
-        self.search.lose(failure, was_here)
+        let was_here = matches!(self.source.take(), Some(AnySource::Here(_)));
+        self.search.source_lost(failure, was_here)
     }
 
     fn end(&mut self, id: u64, failure: Failure) {

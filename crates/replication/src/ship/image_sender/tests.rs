@@ -311,7 +311,7 @@ fn an_image_with_a_wrong_page_is_refused_and_removed() {
     while transfer.step(&source) {}
     let mut receive = |page| transfer.receiver.receive(PageNo(page), &[1; PAGE_SIZE]);
     for outside in [0, 1000] {
-        assert!(receive(outside).unwrap_err().blames_the_peer());
+        assert!(receive(outside).unwrap_err().is_peer_error());
     }
     receive(5).unwrap();
     let error = transfer.receiver.finish(true).unwrap_err();

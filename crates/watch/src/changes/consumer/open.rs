@@ -14,11 +14,11 @@ use tokio::time::{Instant, timeout};
 use super::{Consumer, forward_or_fail};
 use crate::changes::buffer::Buffer;
 use crate::changes::catch_up::CatchUp;
-use crate::changes::context::{Context, Present, Stop, interrupted, unavailable, unreadable};
+use crate::changes::context::{Context, CurrentView, Stop, interrupted, unavailable, unreadable};
 use crate::changes::decoder::Decoders;
 use crate::changes::entry::Header;
 use crate::changes::selection::{Selection, lost};
-use crate::copies::{Admitted, Contract};
+use crate::copies::{Admission, Contract};
 
 const FORWARD: Stop = Stop::Forward(Forward { until: None });
 
@@ -47,13 +47,13 @@ impl Consumer {
             ..
         } = selection.request;
         if let Some(until) = until {
-            reach(context, &selection, until).await?;
+            await_bookmark(context, &selection, until).await?;
         }
         let named = match since {
             Since::Now => None,
             Since::Snapshot => until.map(|until| before_snapshot(&selection, until.claimed())),
             Since::Cursor(cursor) => {
-                reach(context, &selection, cursor.bookmark).await?;
+                await_bookmark(context, &selection, cursor.bookmark).await?;
                 Some(cursor)
             }
             Since::Moment(moment) => {
@@ -68,7 +68,9 @@ impl Consumer {
             .ok_or_else(|| stop(unreadable(database)))?;
         // Subscribe to the decoder before taking a snapshot, so that it buffers the changes after the snapshot.
         let mut buffer = Decoders::subscribe(context, database, &copy, format);
-        let head = decoded(context, &mut buffer, at).await.map_err(stop)?;
+        let head = await_decoder(context, &mut buffer, at)
+            .await
+            .map_err(stop)?;
         let cursor = named.unwrap_or_else(|| selection.bookmark(head).into());
         check_order(cursor, until)?;
         let mut consumer = Self {
@@ -77,12 +79,12 @@ impl Consumer {
             buffer,
             cursor,
             reading: None,
-            made: VecDeque::new(),
+            fetched: VecDeque::new(),
             catch_up: None,
-            owes_beginning: cursor.inside.is_none() && since != Since::Snapshot,
-            told_stale: false,
+            must_send_start: cursor.inside.is_none() && since != Since::Snapshot,
+            sent_stale: false,
             heartbeat_at,
-            turn_wait: config.wait_max,
+            permit_wait: config.wait_max,
             _counted: context.metrics.consumers.reserve_anyway(Holder::NODE, 1),
         };
         let may_be_present = match named {
@@ -98,15 +100,15 @@ impl Consumer {
     /// Starts a snapshot from the local copy. A cursor inside a snapshot of an older state is left to use the history.
     async fn snapshot_of_present(&mut self) -> Result<(), Failure> {
         let (context, selection, cursor) = (&self.context, &self.selection, &mut self.cursor);
-        let turn = context.snapshots.take(context.config.wait_max).await?;
+        let permit = context.snapshots.take(context.config.wait_max).await?;
         let copy = context.open(selection.database).await?;
-        let present = context.run(|_| Present::of(copy)).await?;
+        let present = context.run(|_| CurrentView::of(copy)).await?;
         if !cursor.is_in_snapshot() {
             *cursor = before_snapshot(selection, present.view.position());
         }
         if cursor.bookmark.claimed() == present.view.position() {
             self.catch_up = Some(CatchUp::spawn(context, selection, |task| {
-                task.present_snapshot(present, turn)
+                task.present_snapshot(present, permit)
             }));
         }
         Ok(())
@@ -118,7 +120,11 @@ fn before_snapshot(selection: &Selection, at: Position) -> Cursor {
 }
 
 /// Verifies a bookmark, and waits for the local copy to reach it. The checksum of an older position is not compared.
-async fn reach(context: &Context, selection: &Selection, bookmark: Bookmark) -> Result<(), Stop> {
+async fn await_bookmark(
+    context: &Context,
+    selection: &Selection,
+    bookmark: Bookmark,
+) -> Result<(), Stop> {
     bookmark
         .verify(&selection.key, selection.database)
         .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string()))?;
@@ -129,8 +135,8 @@ async fn reach(context: &Context, selection: &Selection, bookmark: Bookmark) -> 
         deadline: context.config.wait_max,
     };
     let failure = match context.copies.admit(selection.database, contract).await {
-        Ok(Admitted::At(..)) => return Ok(()),
-        Ok(Admitted::Forward(_)) => return Err(FORWARD),
+        Ok(Admission::At(..)) => return Ok(()),
+        Ok(Admission::Forward(_)) => return Err(FORWARD),
         Err(failure) if failure.kind == FailureKind::LostBookmark => lost(bookmark.into()),
         Err(failure) => failure,
     };
@@ -138,7 +144,7 @@ async fn reach(context: &Context, selection: &Selection, bookmark: Bookmark) -> 
 }
 
 /// Waits until the decoder has reached `at`, which the local copy has applied. Returns the decoder's position.
-async fn decoded(
+async fn await_decoder(
     context: &Context,
     buffer: &mut watch::Receiver<Buffer>,
     at: Position,

@@ -21,7 +21,7 @@ use tidemark_host::DiskPath;
 use tidemark_protocol::transaction::Backing;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position};
 
-use super::{Blocks, Commit, Following, Pages, Past, PastState, no_page};
+use super::{Blocks, Commit, HistoryStep, Pages, Past, PastState, no_page};
 
 /// Replays a database's history, from a past state towards the current one.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ struct Undo {
     written: Vec<PageNo>,
     /// The old version of each page in `written`.
     replaced: Vec<Version>,
-    cut_off: Vec<Version>,
+    truncated: Vec<Version>,
 }
 
 #[derive(Debug)]
@@ -136,10 +136,10 @@ impl Replay {
             // Release the snapshot first, because the lookup may wait for another node.
             self.release();
             match self.past.following(self.database, self.position).await? {
-                Following::Nothing => return Ok(false),
-                Following::Blocks(blocks) => self.loaded = Some((blocks, self.position)),
-                Following::Epoch(next) => self.queue(next, self.state().page_count(), Vec::new()),
-                Following::FirstState(next) => {
+                HistoryStep::Nothing => return Ok(false),
+                HistoryStep::Blocks(blocks) => self.loaded = Some((blocks, self.position)),
+                HistoryStep::Epoch(next) => self.queue(next, self.state().page_count(), Vec::new()),
+                HistoryStep::FirstState(next) => {
                     let first = self.past.state(self.database, next).await?;
                     let pages = (1..).map(PageNo).zip(versions(&*first)).collect();
                     self.queue(next, first.page_count(), pages);
@@ -157,9 +157,11 @@ impl Replay {
     /// Applies the next transaction. Returns `None` when [`Replay::load`] is needed. It blocks.
     pub fn step(&mut self) -> Result<Option<Step<'_>>, Failure> {
         let Undo {
-            replaced, cut_off, ..
+            replaced,
+            truncated,
+            ..
         } = std::mem::take(&mut self.undo);
-        let unused = replaced.iter().chain(&cut_off).filter_map(|old| old.slot);
+        let unused = replaced.iter().chain(&truncated).filter_map(|old| old.slot);
         self.store.free_slots.extend(unused);
         if self.block.is_empty() {
             self.read_block()?;
@@ -220,10 +222,10 @@ impl Replay {
     fn apply(&mut self, commit: &Commit, pages: Vec<(PageNo, Version)>) -> Result<(), Failure> {
         let count = commit.page_count as usize;
         self.undo.page_count = self.state().page_count();
-        self.undo.cut_off = self.pages.split_off(count.min(self.pages.len()));
+        self.undo.truncated = self.pages.split_off(count.min(self.pages.len()));
         self.pages.resize(count, Version::default());
-        let cut_off = self.undo.cut_off.iter();
-        let mut checksum = cut_off.fold(self.position.checksum.0, |sum, old| sum ^ old.hash);
+        let truncated = self.undo.truncated.iter();
+        let mut checksum = truncated.fold(self.position.checksum.0, |sum, old| sum ^ old.hash);
         for (page, new) in pages {
             let Some(version) = self.pages.get_mut(index(page)) else {
                 self.store.free_slots.extend(new.slot);
@@ -254,7 +256,9 @@ impl ReplayPages<'_> {
             .undo
             .and_then(|undo| match undo.written.binary_search(&page) {
                 Ok(place) => undo.replaced.get(place),
-                Err(_) => undo.cut_off.get(index(page).checked_sub(self.pages.len())?),
+                Err(_) => undo
+                    .truncated
+                    .get(index(page).checked_sub(self.pages.len())?),
             });
         old.or(self.pages.get(index(page))).copied()
     }

@@ -11,7 +11,7 @@ use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, Moment, PAGE_SIZE, PageNo, Position, Transaction,
 };
 
-use super::{Blocks, Commit, Following, Pages, Past, PastState, PutPage};
+use super::{Blocks, Commit, HistoryStep, Pages, Past, PastState, PutPage};
 
 const BLOCK_TRANSACTIONS: usize = 3;
 const LOADED_TRANSACTIONS: usize = 7;
@@ -87,12 +87,12 @@ impl Past for MemoryPast {
         }))
     }
 
-    async fn following(&self, _: DatabaseId, after: Position) -> Result<Following, Failure> {
+    async fn following(&self, _: DatabaseId, after: Position) -> Result<HistoryStep, Failure> {
         let mut later = self.split(after)?.1;
         later.truncate(LOADED_TRANSACTIONS);
         Ok(match later.is_empty() {
-            true => Following::Nothing,
-            false => Following::Blocks(Box::new(later)),
+            true => HistoryStep::Nothing,
+            false => HistoryStep::Blocks(Box::new(later)),
         })
     }
 }

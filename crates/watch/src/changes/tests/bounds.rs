@@ -202,7 +202,7 @@ async fn long_rows_keep_to_the_memory_of_statements_and_answers() {
             answer_bytes,
             ..Sizes::default()
         });
-        let Opened::Stream(mut stream) = server.try_open(json!({"since": "snapshot"})).await?
+        let OpenOutcome::Stream(mut stream) = server.try_open(json!({"since": "snapshot"})).await?
         else {
             panic!("a voter forwards nothing")
         };

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tidemark_protocol::changes::Inside;
 
 use super::*;
-use crate::changes::buffer::{Buffer, Found};
+use crate::changes::buffer::{Buffer, Lookup};
 use crate::changes::entry::{EntryBuilder, Header};
 use crate::changes::selection::heartbeat;
 
@@ -178,10 +178,10 @@ fn buffer_forgets_the_entries_of_an_earlier_epoch() {
     let entry = EntryBuilder::new(context, Header::between(base, next));
     buffer.push(entry.finish().unwrap(), context);
     buffer.jump(later);
-    assert!(matches!(buffer.after(base), Found::Entry(_)));
+    assert!(matches!(buffer.after(base), Lookup::Entry(_)));
     later.epoch.0 += 1;
     buffer.jump(later);
-    assert!(matches!(buffer.after(base), Found::Gap));
+    assert!(matches!(buffer.after(base), Lookup::Gap));
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use tidemark_protocol::{Bookmark, Failure, Freshness, OnMiss, Position, ReadCont
 use tokio::sync::Notify;
 
 use super::job::Job;
-use crate::copies::{Admitted, Contract};
+use crate::copies::{Admission, Contract};
 use crate::queries::database::WatchedDatabase;
 use crate::queries::table::includes;
 
@@ -22,11 +22,11 @@ const REACHES_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Bookmarks {
-    wanted: Vec<Wanted>,
-    check: Option<Job<(Bookmark, Result<Admitted, Failure>)>>,
+    wanted: Vec<PendingBookmark>,
+    check: Option<Job<(Bookmark, Result<Admission, Failure>)>>,
 }
 
-struct Wanted {
+struct PendingBookmark {
     /// The id of the watch that gave this bookmark as `after`, or `None` for a `reach` request.
     watch: Option<u64>,
     bookmark: Bookmark,
@@ -36,7 +36,7 @@ struct Wanted {
 impl Bookmarks {
     /// Adds a bookmark whose signature is verified.
     pub(super) fn add(&mut self, watch: Option<u64>, bookmark: Bookmark) {
-        let new = Wanted {
+        let new = PendingBookmark {
             watch,
             bookmark,
             is_checked: false,
@@ -62,8 +62,8 @@ impl Bookmarks {
     }
 
     /// Removes the bookmarks that `shown` has reached, and if any, raises `floor` to `shown`. Returns whether one was a `reach`.
-    pub(super) fn pass(&mut self, shown: Position, floor: &mut Option<Position>) -> bool {
-        let is_met = |it: &mut Wanted| {
+    pub(super) fn remove_met(&mut self, shown: Position, floor: &mut Option<Position>) -> bool {
+        let is_met = |it: &mut PendingBookmark| {
             let wanted = it.bookmark.claimed();
             (it.is_checked || wanted.epoch == shown.epoch) && includes(shown, wanted)
         };
@@ -85,8 +85,8 @@ impl Bookmarks {
             Ok(Some((bookmark, outcome))) => {
                 for wanted in self.wanted.iter_mut().filter(|it| it.bookmark == bookmark) {
                     match (outcome.clone(), wanted.watch) {
-                        (Ok(Admitted::At(..)), _) => wanted.is_checked = true,
-                        (Ok(Admitted::Forward(why)), _) => return Some(Update::Forward(why)),
+                        (Ok(Admission::At(..)), _) => wanted.is_checked = true,
+                        (Ok(Admission::Forward(why)), _) => return Some(Update::Forward(why)),
                         (Err(failure), _) if failure.kind.retryable() => {
                             return Some(Update::Forward(Why::Behind));
                         }

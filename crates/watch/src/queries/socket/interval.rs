@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::job::Job;
 use crate::queries::database::WatchedDatabase;
-use crate::queries::metrics::Counted;
+use crate::queries::metrics::Reservations;
 use crate::queries::query::Query;
-use crate::queries::read::{self, Found};
+use crate::queries::read::{self, AnswerAt};
 use crate::queries::run::RunError;
 use crate::queries::table::includes;
 
@@ -31,24 +31,24 @@ pub(super) struct Interval {
     /// The rows read by this watch's own runs that the socket has not reported yet.
     pub(super) rows_read: u64,
     payer: Option<Arc<dyn Payer>>,
-    _counted: Counted,
+    _counted: Reservations,
 }
 
 struct Sample {
-    found: Found,
+    found: AnswerAt,
     /// The answer was the newest at this time or later.
     taken: Instant,
-    _counted: Counted,
+    _counted: Reservations,
 }
 
 /// A guard that charges a run's time to the payer, even if the run fails or is cancelled.
-struct Bill<'p> {
+struct ChargeGuard<'p> {
     payer: Option<&'p dyn Payer>,
     begun: Instant,
     at_most: Duration,
 }
 
-impl Drop for Bill<'_> {
+impl Drop for ChargeGuard<'_> {
     fn drop(&mut self) {
         if let Some(payer) = self.payer {
             payer.charge(self.begun.elapsed().min(self.at_most));
@@ -65,7 +65,7 @@ impl Interval {
         payer: Option<Arc<dyn Payer>>,
     ) -> Result<Self, Failure> {
         let shared = &database.shared;
-        shared.metrics.check_room(database.id, 1, query.bytes())?;
+        shared.metrics.check_budget(database.id, 1, query.bytes())?;
         let _counted = shared.metrics.live.add(database.id, 1, query.bytes());
         Ok(Self {
             query,
@@ -86,7 +86,7 @@ impl Interval {
         database: &Arc<WatchedDatabase>,
         socket: &Arc<Notify>,
         oldest: Position,
-    ) -> Result<Option<&Found>, Failure> {
+    ) -> Result<Option<&AnswerAt>, Failure> {
         if let Some(outcome) = Job::finish(&mut self.job)? {
             let found = &self.ready.insert(outcome?).found;
             if found.has_run {
@@ -113,7 +113,7 @@ impl Interval {
                         Ok(sample) => return Ok(sample),
                         Err(RunError::Failed(failure)) => return Err(failure),
                         // Trigger a round, which also finds the copy unreadable, so that the socket notifies its client.
-                        Err(RunError::Unreadable) => database.ask_for_view(),
+                        Err(RunError::Unreadable) => database.force_round(),
                     }
                     sleep(database.shared.config.check_every).await;
                 }
@@ -157,18 +157,18 @@ async fn sample(
         .get(query, now)
         .map(|kept| kept.answer);
     let recent = latest.filter(|it| now < it.begun + every && includes(it.position, oldest));
-    let (taken, found) = match (read::kept(database, query, present), recent) {
+    let (taken, found) = match (read::cached(database, query, present), recent) {
         (Some(found), _) => (now, found),
         (None, Some(answer)) => (
             answer.begun,
-            Found {
+            AnswerAt {
                 position: answer.position,
                 answer,
                 has_run: false,
             },
         ),
         (None, None) => {
-            let mut bill = Bill {
+            let mut bill = ChargeGuard {
                 payer,
                 begun: now,
                 at_most: run_max.unwrap_or(Duration::MAX),
@@ -190,7 +190,7 @@ async fn sample(
     };
     shared
         .metrics
-        .check_room(database.id, 0, bytes)
+        .check_budget(database.id, 0, bytes)
         .map_err(RunError::Failed)?;
     let _counted = shared.metrics.live.add(database.id, 0, bytes);
     Ok(Sample {

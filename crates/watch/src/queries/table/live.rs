@@ -32,16 +32,16 @@ pub(crate) struct Watcher {
 }
 
 #[derive(Clone)]
-pub(crate) struct Shown {
+pub(crate) struct ShownAnswer {
     pub(crate) answer: Arc<Answer>,
     /// The patch from the previously shown answer to this one.
     pub(crate) patch: Option<Arc<Patch>>,
 }
 
 /// The data needed to rerun a live query.
-pub(crate) struct Due {
+pub(crate) struct DueQuery {
     pub(crate) query: Arc<Query>,
-    pub(crate) shown: Option<Shown>,
+    pub(crate) shown: Option<ShownAnswer>,
     pub(crate) wants_patch: bool,
     pub(crate) run_max: Option<Duration>,
     /// The first watcher's payer, which is charged for the run if all watchers leave meanwhile.
@@ -62,7 +62,7 @@ impl Table {
         if is_first {
             let latest = known.and_then(|entry| entry.latest.as_ref());
             let bytes = query.bytes() + latest.map_or(0, |answer| answer.bytes());
-            self.metrics.check_room(self.database, 1, bytes)?;
+            self.metrics.check_budget(self.database, 1, bytes)?;
         }
         let id = self.find_or_add(query, Instant::now());
         self.last_id += 1;
@@ -83,7 +83,7 @@ impl Table {
             // If the table is up to date, show a cached answer without a rerun, so that a closed database stays closed.
             let is_idle = !self.is_in_round && self.shown_at == self.timeline.visible;
             let kept = entry.current().filter(|answer| is_idle && !answer.is_slow);
-            entry.shown = kept.cloned().map(|answer| Shown {
+            entry.shown = kept.cloned().map(|answer| ShownAnswer {
                 answer,
                 patch: None,
             });
@@ -129,10 +129,10 @@ impl Table {
         else {
             return first.charge(time);
         };
-        entry.worked += time;
-        let share = entry.worked.div_f64(entry.watchers.len() as f64);
+        entry.cpu_time += time;
+        let share = entry.cpu_time.div_f64(entry.watchers.len() as f64);
         if share >= SHARE_TIME_MIN {
-            entry.worked = Duration::ZERO;
+            entry.cpu_time = Duration::ZERO;
             let payers = entry.watchers.values().filter_map(|it| it.payer.as_ref());
             payers.for_each(|payer| payer.charge(share));
         }
@@ -167,7 +167,7 @@ impl Table {
         self.shown_at
     }
 
-    pub(crate) fn shown(&self, watcher: &Watcher) -> Option<&Shown> {
+    pub(crate) fn shown(&self, watcher: &Watcher) -> Option<&ShownAnswer> {
         self.entries.get(&watcher.entry)?.shown.as_ref()
     }
 
@@ -199,9 +199,9 @@ impl Table {
     }
 
     /// Returns `None` if the entry has lost its watchers.
-    pub(crate) fn due(&self, id: EntryId) -> Option<Due> {
+    pub(crate) fn due(&self, id: EntryId) -> Option<DueQuery> {
         let entry = self.entries.get(&id)?;
-        Some(Due {
+        Some(DueQuery {
             run_max: entry.watchers.values().next()?.run_max,
             payer: entry.watchers.values().next()?.payer.clone(),
             query: Arc::clone(&entry.query),
@@ -214,7 +214,7 @@ impl Table {
     pub(crate) fn end_round(
         &mut self,
         view: Position,
-        answers: Vec<(EntryId, Shown)>,
+        answers: Vec<(EntryId, ShownAnswer)>,
     ) -> Vec<Arc<Notify>> {
         let mut sockets = Vec::new();
         for (id, shown) in answers {

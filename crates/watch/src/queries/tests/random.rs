@@ -66,7 +66,7 @@ impl Writer {
     }
 
     fn record(&mut self) {
-        let answers = QUERIES.iter().map(|sql| afresh(&self.node, sql));
+        let answers = QUERIES.iter().map(|sql| uncached(&self.node, sql));
         self.truth.insert(self.node.bookmark(), answers.collect());
     }
 

@@ -126,7 +126,7 @@ async fn a_read_does_not_take_a_run_from_before_its_bookmark() {
     let late = fixture.get(FIRST).await;
     assert_eq!(
         (&late.body, late.bookmark),
-        (&afresh(&fixture.node, FIRST), written)
+        (&uncached(&fixture.node, FIRST), written)
     );
     assert_ne!(early.await.unwrap().unwrap().body, late.body);
 }
@@ -177,7 +177,7 @@ async fn a_long_poll_ends_with_another_answer_or_its_time() {
         assert!(waiting.is_finished());
         assert_eq!(
             waiting.await.unwrap().unwrap().body,
-            afresh(&fixture.node, sql)
+            uncached(&fixture.node, sql)
         );
     }
 }
@@ -185,7 +185,7 @@ async fn a_long_poll_ends_with_another_answer_or_its_time() {
 #[tokio::test(start_paused = true)]
 async fn a_long_poll_pays_for_its_first_run() {
     let fixture = Fixture::new();
-    let unless = Some(afresh(&fixture.node, FIRST).etag);
+    let unless = Some(uncached(&fixture.node, FIRST).etag);
     let answer = fixture
         .read(Read {
             unless,
@@ -247,7 +247,7 @@ async fn only_lasting_failures_are_kept() {
         }
         assert_eq!(fixture.runs() - before, runs, "{sql}");
     }
-    assert_eq!(fixture.get(long).await.body, afresh(&fixture.node, long));
+    assert_eq!(fixture.get(long).await.body, uncached(&fixture.node, long));
     *fixture.node.info.lock() = None;
     let outcome = fixture.queries.read(fixture.request(long)).await;
     assert_eq!(outcome, Ok(ReadOutcome::Forward(Why::UnknownDatabase)));
@@ -295,5 +295,8 @@ async fn the_cache_keeps_what_is_used_and_then_leaves_nothing() {
         0
     );
     fixture.node.write(SET_FIRST);
-    assert_eq!(fixture.get(FIRST).await.body, afresh(&fixture.node, FIRST));
+    assert_eq!(
+        fixture.get(FIRST).await.body,
+        uncached(&fixture.node, FIRST)
+    );
 }

@@ -108,7 +108,7 @@ async fn a_resumed_socket_gets_one_state_without_the_answers_that_it_has() {
     let fixture = Fixture::new();
     let mut other = fixture.client(&[FIRST]);
     other.state().await;
-    let etags = [FIRST, LAST].map(|sql| Some(afresh(&fixture.node, sql).etag));
+    let etags = [FIRST, LAST].map(|sql| Some(uncached(&fixture.node, sql).etag));
     let after = Some(fixture.node.write(SET_LAST));
     fixture.threads.hold();
     let mut client = fixture.client(&[]);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tidemark_protocol::FailureKind;
 use tokio::time::sleep;
 
-use super::{ApiRequest, Kind, Refusal, Retrier, Stop, TABLE, VALUES, refused};
+use super::{ApiError, ApiRequest, Kind, Retrier, Stop, TABLE, VALUES, refused};
 
 /// The minimum distance between a write and a requested time. Voters can compare clocks only to within a round trip.
 const MARGIN: Duration = Duration::from_millis(1100);
@@ -57,14 +57,14 @@ impl Retrier<'_> {
         };
         let rows = match answer {
             Ok(answer) => answer.rows().map_err(Stop::Violation)?,
-            Err(Refusal::Failed(FailureKind::BadRequest, text)) if is_explained(&text) => {
+            Err(ApiError::Failed(FailureKind::BadRequest, text)) if is_explained(&text) => {
                 return Ok(false);
             }
-            Err(Refusal::Failed(kind, text)) if !kind.retryable() => {
+            Err(ApiError::Failed(kind, text)) if !kind.retryable() => {
                 return Err(refused(&read, kind, &text));
             }
-            Err(Refusal::Strange(text)) => return Err(Stop::Violation(text)),
-            Err(Refusal::Failed(..) | Refusal::Nobody | Refusal::Silence) => return Ok(false),
+            Err(ApiError::Strange(text)) => return Err(Stop::Violation(text)),
+            Err(ApiError::Failed(..) | ApiError::Nobody | ApiError::Silence) => return Ok(false),
         };
         let found = Vec::from_iter(rows.iter().map(|it| it.value));
         let text = format!("{} at {moment} has {found:?}", self.name);

@@ -26,7 +26,7 @@ pub(super) struct Difference {
 pub(super) fn differences(theirs: &Value, ours: &Value) -> Vec<Difference> {
     let mut found = Vec::new();
     if theirs.is_array() == ours.is_array() {
-        look("", Some(theirs), Some(ours), &mut found);
+        diff("", Some(theirs), Some(ours), &mut found);
     } else {
         found.push(Difference {
             place: "answer".to_owned(),
@@ -73,7 +73,7 @@ fn rule(difference: &Difference, answer: &Value) -> Option<&'static str> {
     }
 }
 
-fn look(place: &str, theirs: Option<&Value>, ours: Option<&Value>, found: &mut Vec<Difference>) {
+fn diff(place: &str, theirs: Option<&Value>, ours: Option<&Value>, found: &mut Vec<Difference>) {
     match (theirs, ours) {
         (Some(Value::Object(theirs)), Some(Value::Object(ours))) => {
             for key in keys(theirs, ours) {
@@ -81,13 +81,13 @@ fn look(place: &str, theirs: Option<&Value>, ours: Option<&Value>, found: &mut V
                     "" => key.to_owned(),
                     _ => format!("{place}.{key}"),
                 };
-                look(&inside, theirs.get(key), ours.get(key), found);
+                diff(&inside, theirs.get(key), ours.get(key), found);
             }
         }
         (Some(Value::Array(theirs)), Some(Value::Array(ours))) => {
             for index in 0..theirs.len().max(ours.len()) {
                 let inside = format!("{place}[{index}]");
-                look(&inside, theirs.get(index), ours.get(index), found);
+                diff(&inside, theirs.get(index), ours.get(index), found);
             }
         }
         _ if theirs == ours => {}

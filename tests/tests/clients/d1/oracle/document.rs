@@ -19,7 +19,7 @@ const FENCES: (&str, &str) = ("```text\n", "```\n");
 
 /// Differences, by reason.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct Differences {
     listed: BTreeMap<String, List>,
     unlisted: String,
 }
@@ -38,7 +38,7 @@ pub(super) struct Document {
     text: String,
 }
 
-impl Found {
+impl Differences {
     /// Records the differences between the responses to a request, grouped by reason.
     pub(super) fn note(&mut self, group: &Group, request: &Request, differences: Vec<Difference>) {
         let mut listed: BTreeMap<&str, Vec<Difference>> = BTreeMap::new();
@@ -97,7 +97,7 @@ impl Document {
     }
 
     /// Panics unless the document lists `found`, by reason, and nothing else. Rewrites it under `TIDEMARK_BLESS`.
-    pub(super) fn hold_against(&self, found: &Found) {
+    pub(super) fn assert_matches(&self, found: &Differences) {
         let mut wrong = String::new();
         let mut written = String::new();
         let mut sections = self.text.split_inclusive("\n## ");

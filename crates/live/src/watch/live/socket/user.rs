@@ -29,7 +29,7 @@ use tokio_tungstenite::tungstenite::Message as Frame;
 
 use super::Connection;
 use crate::api::{LiveGateway, Shared};
-use crate::apps::{Visit, failure, subscription};
+use crate::apps::{UserRequest, failure, subscription};
 use crate::watch::live::watches::Watches;
 use crate::watch::message::Message;
 use crate::watch::response::stay_open;
@@ -63,9 +63,9 @@ pub(crate) async fn of_app(gateway: Shared, path: NamePath, request: Request) ->
                 .metrics
                 .begin(Route::Live)
                 .answered(response.status().as_u16());
-            return Ok(gateway.signed(stay_open(response, permit, None)));
+            return Ok(gateway.with_served_by(stay_open(response, permit, None)));
         }
-        let visit = Visit::begin(&gateway, &app.name, &head).await?;
+        let visit = UserRequest::begin(&gateway, &app.name, &head).await?;
         Ok(with_token(&gateway, &visit, &head, upgrade).await)
     };
     begin
@@ -75,7 +75,7 @@ pub(crate) async fn of_app(gateway: Shared, path: NamePath, request: Request) ->
 
 async fn with_token(
     gateway: &Arc<LiveGateway>,
-    visit: &Visit,
+    visit: &UserRequest,
     head: &Parts,
     upgrade: Upgrade,
 ) -> Response {
@@ -85,9 +85,9 @@ async fn with_token(
         let mut watches = Watches::new(gateway, visit.user.database.clone(), ValueForm::Exact);
         watches.admit(credential.clone())?;
         if head.headers.contains_key(FORWARDED_BY)
-            && let Some(pointer) = watches.open(caller, credential, head).await?
+            && let Some(redirect) = watches.open(caller, credential, head).await?
         {
-            return Ok(pointer);
+            return Ok(redirect);
         }
         let (database, app) = (watches.search.uuid, Arc::clone(&visit.user.app));
         let greeting = claims_if_asked(&app, head);

@@ -24,14 +24,14 @@ pub struct CutOff {
 ///
 /// Values cannot be mistaken for these lines, because an export writes them without line breaks.
 #[derive(Clone, Debug, Default)]
-pub struct EndCheck {
+pub struct TruncationCheck {
     lines: u64,
     follows_first_line: bool,
     /// The error to report if the file ends now. Set from an export's second line until its last.
     open: Option<CutOff>,
 }
 
-impl EndCheck {
+impl TruncationCheck {
     /// Checks a whole text.
     pub fn text(text: &str) -> Result<(), CutOff> {
         let mut check = Self::default();
@@ -131,8 +131,8 @@ mod tests {
     }
 
     fn is_whole(text: &str) -> bool {
-        let checked = EndCheck::text(text);
-        let by_file = EndCheck::file(text.as_bytes()).expect("a slice can be read");
+        let checked = TruncationCheck::text(text);
+        let by_file = TruncationCheck::file(text.as_bytes()).expect("a slice can be read");
         assert_eq!(checked, by_file, "{text}");
         checked.is_ok()
     }

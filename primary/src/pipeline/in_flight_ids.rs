@@ -9,19 +9,19 @@ use tidemark_protocol::RequestId;
 /// The request ids of writes in flight. A write is added before it checks that it may run, so a concurrent deletion either finds its
 /// id or blocks it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Undecided(Arc<Mutex<VecDeque<RequestId>>>);
+pub(crate) struct InFlightIds(Arc<Mutex<VecDeque<RequestId>>>);
 
-/// Keeps an id among the [`Undecided`] until it is dropped.
+/// Keeps an id among the [`InFlightIds`] until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Begun {
-    all: Undecided,
+pub(crate) struct InFlightGuard {
+    all: InFlightIds,
     request: RequestId,
 }
 
-impl Undecided {
-    pub(super) fn add(&self, request: RequestId) -> Begun {
+impl InFlightIds {
+    pub(super) fn add(&self, request: RequestId) -> InFlightGuard {
         self.0.lock().push_back(request);
-        Begun {
+        InFlightGuard {
             all: self.clone(),
             request,
         }
@@ -32,7 +32,7 @@ impl Undecided {
     }
 }
 
-impl Drop for Begun {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         let mut all = self.all.0.lock();
         // Writes mostly end in order, so the search usually stops at the first entry.

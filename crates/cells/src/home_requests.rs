@@ -17,12 +17,12 @@ pub(crate) struct Message {
     pub(crate) cell: CellId,
     /// The epoch of the sender's catalogue.
     pub(crate) epoch: Epoch,
-    pub(crate) question: Question,
+    pub(crate) question: HomeRequest,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Question {
+pub(crate) enum HomeRequest {
     /// Looks up the registry row that would conflict with this request's claim of the name.
     Rival {
         name: String,

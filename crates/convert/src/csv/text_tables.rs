@@ -44,8 +44,8 @@ pub(super) fn check(text: &str) -> anyhow::Result<Option<String>> {
 pub(super) fn has_frame(text: &str) -> bool {
     let mut lines = filled(text).map(|(_, line)| line);
     let (first, second) = (lines.next().unwrap_or(""), lines.next().unwrap_or(""));
-    first.starts_with('+') && is_rule(first) && second.starts_with('|')
-        || first.starts_with('|') && is_rule(second)
+    first.starts_with('+') && is_separator(first) && second.starts_with('|')
+        || first.starts_with('|') && is_separator(second)
 }
 
 fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
@@ -77,7 +77,7 @@ fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
         };
         // If every line begins with an integer, each is probably its own row, so only warn.
         if rows()
-            .filter(|(_, line)| !is_rule(line))
+            .filter(|(_, line)| !is_separator(line))
             .skip(1)
             .all(|(_, line)| has_id(line))
         {
@@ -172,12 +172,12 @@ fn has_delimiter(text: &str) -> bool {
     text.contains([',', ';', '\t', '|', '"'])
 }
 
-fn is_rule(line: &str) -> bool {
+fn is_separator(line: &str) -> bool {
     line.contains("---") && line.bytes().all(|byte| b"-+|: ".contains(&byte))
 }
 
 fn is_border(line: &str) -> bool {
-    line.starts_with('+') && is_rule(line)
+    line.starts_with('+') && is_separator(line)
 }
 
 /// Returns the lines that are not empty, with their numbers.

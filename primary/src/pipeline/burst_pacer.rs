@@ -14,33 +14,33 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 /// How many responses are paced after a request for another database: about one second of a write burst.
-const ANSWERS_IN_TURN: u32 = 16 << 10;
+const PACED_ANSWERS: u32 = 16 << 10;
 /// The longest that pacing delays a response. Pacing is slow while other work saturates the runtime.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Paces the responses of a write burst while several databases of the node are in use.
 #[derive(Debug, Default)]
-pub(crate) struct Floods {
+pub(crate) struct BurstPacer {
     /// A part of the id of the database that had the last request.
     last: AtomicU64,
     /// How many more responses will be paced.
-    in_turn: AtomicU32,
+    to_pace: AtomicU32,
 }
 
-impl Floods {
+impl BurstPacer {
     pub(crate) fn note_request(&self, database: LocalId) {
         let part = u64::from_le_bytes(*database.to_bytes().last_chunk().expect("16 bytes"));
         if self.last.load(Relaxed) != part {
             self.last.store(part, Relaxed);
-            self.in_turn.store(ANSWERS_IN_TURN, Relaxed);
+            self.to_pace.store(PACED_ANSWERS, Relaxed);
         }
     }
 
     /// Paces a response of a database that has many writes in flight. `turn` is that database's semaphore, with one permit.
-    pub(super) async fn wait_for_turn(&self, turn: &Semaphore) {
+    pub(super) async fn pace(&self, turn: &Semaphore) {
         let count_down = |left: u32| left.checked_sub(1);
         if self
-            .in_turn
+            .to_pace
             .fetch_update(Relaxed, Relaxed, count_down)
             .is_ok()
             && let Ok(_turn) = timeout(WAIT_MAX, turn.acquire()).await
@@ -58,17 +58,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn answers_take_turns_only_for_a_while_after_another_database_was_used() {
-        let (floods, taken) = (Floods::default(), Semaphore::new(0));
+        let (burst_pacer, taken) = (BurstPacer::default(), Semaphore::new(0));
         let [noisy, quiet] = [1, 2].map(|it| LocalId::from_bytes([it; 16]));
         let answer = async || {
             let began = Instant::now();
-            floods.note_request(noisy);
-            floods.wait_for_turn(&taken).await;
+            burst_pacer.note_request(noisy);
+            burst_pacer.pace(&taken).await;
             began.elapsed()
         };
         for _ in 0..2 {
-            floods.note_request(quiet);
-            for _ in 0..ANSWERS_IN_TURN {
+            burst_pacer.note_request(quiet);
+            for _ in 0..PACED_ANSWERS {
                 assert_eq!(answer().await, WAIT_MAX);
             }
             assert_eq!(answer().await, Duration::ZERO);

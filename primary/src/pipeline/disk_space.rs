@@ -18,7 +18,7 @@ use prometheus_client::metrics::counter::Counter;
 use tidemark_consensus::{Consensus, LogIndex, MemberStatus};
 use tidemark_engine::{Admission, Growth};
 use tidemark_host::Space;
-use tidemark_protocol::cell::VoterRoom;
+use tidemark_protocol::cell::VoterFreeSpace;
 use tidemark_protocol::{Failure, LocalId, NodeId, PAGE_SIZE};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -29,7 +29,7 @@ use crate::failures::full;
 /// How many copies of a transaction are briefly on disk: in the log, in the WAL, and in the database or a temporary file.
 const COPIES: u64 = 3;
 /// The leader checks its free disk space again after admitting this many bytes.
-const LOOK_EVERY_BYTES: u64 = 256 << 10;
+const CHECK_EVERY_BYTES: u64 = 256 << 10;
 /// A follower that has been silent for longer does not count toward a majority.
 const SILENT_MAX: Duration = Duration::from_secs(2);
 /// How long to wait for fresh disk reports: enough for a running probe and the next one.
@@ -40,7 +40,7 @@ const PLENTY_MARGINS: u64 = 5;
 /// Replaces `PLENTY_MARGINS` if another program has filled the leader's disk.
 const URGENT_MARGINS: u64 = 2;
 /// The retry delay suggested to clients while the leader awaits new disk reports.
-const SOON: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The leader's accounting of free disk space on the voters of its cell.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub(crate) struct DiskRoom {
 #[derive(Clone, Copy, Debug)]
 struct Report {
     node: NodeId,
-    room: VoterRoom,
+    room: VoterFreeSpace,
     /// [`DiskRoom::settled`] before the disk was measured.
     settled: u64,
 }
@@ -81,8 +81,8 @@ impl Report {
     }
 }
 
-pub(crate) fn room_of(space: Space) -> VoterRoom {
-    VoterRoom {
+pub(crate) fn room_of(space: Space) -> VoterFreeSpace {
+    VoterFreeSpace {
         for_growth: space.for_growth(),
         for_changes: space.for_changes(),
     }
@@ -103,7 +103,7 @@ impl DiskRoom {
     }
 
     /// Call before probing a member. Pass the returned callback the reported free space, which is `None` before version 0.3.0.
-    pub(crate) fn begin_probe(&self, node: NodeId) -> impl FnOnce(Option<VoterRoom>) {
+    pub(crate) fn begin_probe(&self, node: NodeId) -> impl FnOnce(Option<VoterFreeSpace>) {
         let settled = self.settled.load(Relaxed);
         move |room| {
             let room = room.unwrap_or(room_of(Space::UNKNOWN));
@@ -229,7 +229,7 @@ impl DiskRoom {
             {
                 let text =
                     "the leader's disk is full, and another voter is about to lead; try again";
-                return Err(Failure::unavailable(text).retry_after(SOON));
+                return Err(Failure::unavailable(text).retry_after(RETRY_DELAY));
             }
             self.refusals.inc();
             return Err(full_disk(full.node, full.room(grows), COPIES * bytes));
@@ -240,10 +240,10 @@ impl DiskRoom {
         }
         if needed.iter().any(|it| it.left(grows, admitted).is_none()) {
             let text = "the voters' disks are nearly full, and earlier writes have yet to reach them; try again";
-            return Err(Failure::overloaded(text).retry_after(SOON));
+            return Err(Failure::overloaded(text).retry_after(RETRY_DELAY));
         }
         let left = needed.iter().map(|it| it.left(true, admitted)).min();
-        let unchecked = (left.flatten().unwrap_or(0) / COPIES).min(LOOK_EVERY_BYTES);
+        let unchecked = (left.flatten().unwrap_or(0) / COPIES).min(CHECK_EVERY_BYTES);
         self.checked.store(admitted + unchecked, Relaxed);
         Ok(())
     }
@@ -289,7 +289,7 @@ impl DatabaseAdmission {
     }
 
     /// Reserves disk space for a transaction, until it is applied or discarded, or `self` is dropped.
-    pub(crate) fn take_room(&self, bytes: usize, grows: bool) -> Result<(), Failure> {
+    pub(crate) fn reserve_space(&self, bytes: usize, grows: bool) -> Result<(), Failure> {
         let (room, bytes) = (&self.context.disk_room, bytes as u64);
         if room.admitted.fetch_add(bytes, Relaxed) + bytes > room.checked.load(Relaxed)
             && let Some(consensus) = self.context.consensus.get()
@@ -326,7 +326,7 @@ impl Admission for DatabaseAdmission {
         if grows && !growth.is_restore {
             self.check_size(growth.pages_after)?;
         }
-        self.take_room(growth.bytes, grows)
+        self.reserve_space(growth.bytes, grows)
     }
 }
 
@@ -369,7 +369,7 @@ mod tests {
     fn a_follower_that_the_log_no_longer_reaches_comes_last() {
         let room = DiskRoom::new(NodeId(1), Counter::default());
         let followers = [(2, 10, 50), (3, 90, 20)].map(|(node, matched, bytes)| {
-            room.begin_probe(NodeId(node))(Some(VoterRoom {
+            room.begin_probe(NodeId(node))(Some(VoterFreeSpace {
                 for_growth: bytes,
                 for_changes: bytes,
             }));

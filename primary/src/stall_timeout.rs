@@ -16,7 +16,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const PAGES_PER_SECOND_MIN: u64 = 256;
 
 /// Returns the deadline for committing a transaction of this many pages.
-pub(crate) fn for_commit(deadline: Deadline, pages: usize) -> Deadline {
+pub(crate) fn commit_deadline(deadline: Deadline, pages: usize) -> Deadline {
     at_most(
         deadline,
         DEADLINE_MAX + Duration::from_secs(pages as u64 / PAGES_PER_SECOND_MIN),
@@ -24,7 +24,7 @@ pub(crate) fn for_commit(deadline: Deadline, pages: usize) -> Deadline {
 }
 
 /// Caps the deadline for a step that cannot report progress.
-pub(crate) fn one_step(deadline: Deadline) -> Deadline {
+pub(crate) fn step_deadline(deadline: Deadline) -> Deadline {
     at_most(deadline, DEADLINE_MAX)
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn at_most(deadline: Deadline, limit: Duration) -> Deadline {
 
 /// Waits for `work` until the deadline, or until `progress` has not changed for [`DEADLINE_MAX`]. The work must change nothing,
 /// because the timeout error reports that nothing changed.
-pub(crate) async fn while_moving<F: Future>(
+pub(crate) async fn unless_stalled<F: Future>(
     deadline: Deadline,
     progress: impl Fn() -> u64,
     work: F,
@@ -70,7 +70,7 @@ mod tests {
             let begun = Instant::now();
             let progress = || moves.min(begun.elapsed().as_secs() / 60);
             let deadline = Deadline::after(minutes(limit));
-            let outcome = while_moving(deadline, progress, sleep(minutes(60))).await;
+            let outcome = unless_stalled(deadline, progress, sleep(minutes(60))).await;
             assert_eq!(
                 (outcome.is_ok(), begun.elapsed()),
                 (ends == 60, minutes(ends))

@@ -5,7 +5,7 @@ use std::io::{self, BufReader};
 use tidemark_host::DiskFile;
 use tidemark_protocol::Failure;
 use tidemark_protocol::dump::{
-    EndCheck, FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END, cut_off_warning,
+    FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END, TruncationCheck, cut_off_warning,
 };
 
 use super::encoding::unreadable;
@@ -20,7 +20,7 @@ pub(super) fn check(file: &DiskFile, bytes: u64) -> Result<Option<&'static str>,
         let text = "the file is a dump that broke off before its COMMIT: make the dump again";
         return Err(Failure::bad_request(text.to_owned()));
     }
-    let checked = EndCheck::file(BufReader::with_capacity(BUFFER_BYTES, file.at(0)));
+    let checked = TruncationCheck::file(BufReader::with_capacity(BUFFER_BYTES, file.at(0)));
     checked
         .map_err(unreadable)?
         .map_err(|cut| Failure::bad_request(cut.to_string()))?;

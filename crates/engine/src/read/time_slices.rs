@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_host::budget::WaitingPool;
-use tidemark_host::{ProcessorUse, block_until};
+use tidemark_host::{CpuUsage, block_until};
 use tokio::sync::Semaphore;
 
 use super::read_queue::{Slots, acquire};
@@ -34,7 +34,7 @@ pub(crate) struct TurnTaker {
     deadline: Instant,
     slice_began: Instant,
     /// The CPU usage at the start of this slice. `None` in the first slice.
-    before: Option<ProcessorUse>,
+    before: Option<CpuUsage>,
     turn: Option<Slots>,
 }
 
@@ -65,7 +65,7 @@ impl TurnTaker {
             return;
         }
         let is_short =
-            |before| ProcessorUse::now().is_short_since(before, self.turns.of_node.size());
+            |before| CpuUsage::now().is_saturated_since(before, self.turns.of_node.size());
         self.next_slice(self.before.is_some_and(is_short));
     }
 
@@ -76,7 +76,7 @@ impl TurnTaker {
             let turn = acquire(&turns.of_database, &turns.of_node);
             self.turn = block_until(self.deadline.min(Instant::now() + WAIT_MAX), turn);
         }
-        (self.slice_began, self.before) = (Instant::now(), Some(ProcessorUse::now()));
+        (self.slice_began, self.before) = (Instant::now(), Some(CpuUsage::now()));
     }
 }
 

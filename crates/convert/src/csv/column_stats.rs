@@ -6,66 +6,66 @@ use anyhow::bail;
 
 use super::rows::Cell;
 use super::value::{hex_digits, is_null_word, is_quoted_word};
+use crate::excerpt;
 use crate::number::{Number, infinity, is_digits, with_point};
 use crate::options::RowOptions;
-use crate::shown;
 use crate::table::{Affinity, Column};
 
 /// Statistics on the cells of one column, for inferring its type.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct ColumnStats {
     empty: u64,
     filled: u64,
     integers: u64,
     reals: u64,
     /// Cells that would be bytes in a BLOB column.
     hex: u64,
-    words: Cells,
+    words: Tally,
     /// Whether any cell in `words` is real text, not just a number with a currency sign or thousands separators.
     has_prose: bool,
     /// Numbers that would not print the same again, such as `007` and `+49`.
-    codes: Cells,
+    codes: Tally,
     /// Cells that are numbers only among other numbers, such as `12E3` and `inf`.
-    doubtful: Cells,
+    doubtful: Tally,
     /// Numbers with a comma, which may be a decimal one.
-    commas: Cells,
+    commas: Tally,
     /// Numbers that would lose digits as a 64-bit integer or a double.
-    long: Cells,
+    long: Tally,
     /// Numbers such as `1.234`, whose point may be a thousands separator.
-    thousands: Cells,
+    thousands: Tally,
     /// Numbers such as `1.5`, whose point must be a decimal point.
-    points: Cells,
+    points: Tally,
     /// Numbers such as `1.10`, which may be versions if others have one decimal.
-    padded: Cells,
+    padded: Tally,
     has_one_decimal: bool,
     /// Words that other programs write for NULL.
-    nulls: Cells,
+    nulls: Tally,
     /// The cells in `nulls` that are not quoted.
-    bare_nulls: Cells,
-    quoted_words: Cells,
+    bare_nulls: Tally,
+    quoted_words: Tally,
     /// Cells such as `""`, which may be empty texts or missing numbers.
-    quoted_blanks: Cells,
+    quoted_blanks: Tally,
     pub(super) has_quoted_number: bool,
     pub(super) has_bare_number: bool,
 }
 
 /// The count of the cells of one kind, with an example.
 #[derive(Clone, Debug, Default)]
-struct Cells {
+struct Tally {
     count: u64,
     /// The first such cell and its line number, formatted for a message.
     first: Option<String>,
 }
 
-impl Cells {
+impl Tally {
     fn add(&mut self, text: &str, line: u64) {
         self.count += 1;
         self.first
-            .get_or_insert_with(|| format!("\"{}\" on line {line}", shown(text)));
+            .get_or_insert_with(|| format!("\"{}\" on line {line}", excerpt(text)));
     }
 }
 
-impl Survey {
+impl ColumnStats {
     pub(super) fn observe(&mut self, cell: &Cell<'_>, line: u64, options: &RowOptions) {
         let text = &*cell.text;
         if cell.is_quoted && cell.is_blank() {
@@ -205,7 +205,7 @@ impl Survey {
         options: &RowOptions,
     ) -> Vec<String> {
         let mut remarks = Vec::new();
-        let mut remark = |applies: bool, cells: &Cells, what: &str| {
+        let mut remark = |applies: bool, cells: &Tally, what: &str| {
             if applies && let Some(first) = &cells.first {
                 remarks.push(format!("has {first}, {what}"));
             }

@@ -1,36 +1,36 @@
-//! Sends the home the notices that wait in the catalogue's outbox ([`tidemark_catalogue::untold`]).
+//! Sends the home the notices that wait in the catalogue's outbox ([`tidemark_catalogue::outbox`]).
 
 use std::time::Duration;
 
 use fail::fail_point;
 use futures_util::future::BoxFuture;
 use tidemark_catalogue::registry::{GenerationRange, NameState, Notice, Sweep};
-use tidemark_catalogue::{answers, moves, untold};
+use tidemark_catalogue::{answers, moves, outbox};
 use tidemark_host::Deadline;
 use tidemark_protocol::{Failure, LocalId, Term};
 
 use crate::cluster::Cluster;
 use crate::failures::{not_serving, unavailable};
-use crate::questions::Question;
+use crate::home_requests::HomeRequest;
 use crate::waits::HOME_WAIT;
 
 /// How long a request waits for its committed change to reach the home cell.
-const TOLD_WAIT: Duration = Duration::from_secs(3);
+const OUTBOX_WAIT: Duration = Duration::from_secs(3);
 /// The timeout of a sweep, which reads the whole registry.
 const SWEEP_WAIT: Duration = Duration::from_secs(30);
 
 impl Cluster {
     /// Whether the leader's last attempt to send the outbox to the home cell failed.
-    pub fn home_is_away(&self) -> bool {
+    pub fn is_home_unreachable(&self) -> bool {
         self.progress.borrow().failure.is_some()
     }
 
     /// Waits briefly until the outbox is delivered to the home cell. If the home is unreachable, delivery happens later.
-    pub fn let_home_hear(&self) -> BoxFuture<'_, ()> {
+    pub fn wait_for_outbox(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if self.uses_registry()
-                && !self.home_is_away()
-                && let Err(error) = self.wait_told(Deadline::after(TOLD_WAIT)).await
+                && !self.is_home_unreachable()
+                && let Err(error) = self.flush_outbox(Deadline::after(OUTBOX_WAIT)).await
             {
                 tracing::debug!(%error, "the home hears of a change later");
             }
@@ -38,10 +38,10 @@ impl Cluster {
     }
 
     /// Waits until the home cell has acknowledged all changes so far. Fails at the deadline.
-    pub async fn wait_told(&self, deadline: Deadline) -> Result<(), Failure> {
+    pub async fn flush_outbox(&self, deadline: Deadline) -> Result<(), Failure> {
         let (change, mut progress) = (Some(self.change()?), self.progress.subscribe());
-        let told = progress.wait_for(|progress| progress.told >= change);
-        if deadline.timeout(told).await.is_ok() {
+        let delivered = progress.wait_for(|progress| progress.delivered >= change);
+        if deadline.timeout(delivered).await.is_ok() {
             return Ok(());
         }
         let late = || unavailable("cell 0 did not answer in time");
@@ -49,35 +49,35 @@ impl Cluster {
     }
 
     /// Sends one batch of the outbox to the home cell. If that empties the outbox, waits for the next change.
-    pub(crate) async fn keep_told(&self, term: Term) -> Result<(), Failure> {
+    pub(crate) async fn send_outbox(&self, term: Term) -> Result<(), Failure> {
         let change = self.change()?;
-        let told = self.tell_batch(term).await;
-        let is_all = matches!(told, Ok((count, _)) if count < untold::BATCH);
+        let delivered = self.send_batch(term).await;
+        let is_all = matches!(delivered, Ok((count, _)) if count < outbox::BATCH);
         self.progress.send_modify(|progress| {
-            progress.failure = told.clone().err();
-            progress.told = is_all.then_some(change).or(progress.told);
+            progress.failure = delivered.clone().err();
+            progress.delivered = is_all.then_some(change).or(progress.delivered);
         });
-        if let (1.., last) = told? {
+        if let (1.., last) = delivered? {
             fail_point!("cells::after_tell");
-            let delete = untold::delete_up_to(last);
+            let delete = outbox::delete_up_to(last);
             self.write_catalogue(term, vec![delete]).await?;
         }
         self.wait_for_change(change + u64::from(is_all)).await
     }
 
     /// Sends the oldest rows of the outbox. Returns their count, and the number of the last row.
-    async fn tell_batch(&self, term: Term) -> Result<(usize, u64), Failure> {
-        let rows = untold::next_batch(&*self.voter).await?;
+    async fn send_batch(&self, term: Term) -> Result<(usize, u64), Failure> {
+        let rows = outbox::next_batch(&*self.voter).await?;
         let (numbers, notices): (Vec<u64>, Vec<Notice>) = rows.into_iter().unzip();
         let Some(last) = numbers.last() else {
             return Ok((0, 0));
         };
         fail_point!("cells::before_tell", |_| Err(not_serving()));
-        self.tell(term, notices).await?;
+        self.send_notices(term, notices).await?;
         Ok((numbers.len(), *last))
     }
 
-    async fn tell(&self, term: Term, mut notices: Vec<Notice>) -> Result<(), Failure> {
+    async fn send_notices(&self, term: Term, mut notices: Vec<Notice>) -> Result<(), Failure> {
         if !self.uses_registry() {
             // The leader that added the registry may have crashed before it created the tables.
             self.registry().create(term).await?;
@@ -97,12 +97,12 @@ impl Cluster {
             .try_into()
             .unwrap_or(u64::MAX);
         let send = |notices, rows: Vec<(i64, _)>| {
-            let question = Question::Tell {
+            let question = HomeRequest::Tell {
                 notices,
                 history_ms,
                 answers: rows.into_iter().map(|(_, row)| row).collect(),
             };
-            self.ask_home(term, question, Deadline::after(HOME_WAIT))
+            self.call_home(term, question, Deadline::after(HOME_WAIT))
         };
         let entries = notices.iter().map(|it| &it.entry);
         let databases: Vec<_> = entries.map(|it| (it.name.as_str(), it.uuid)).collect();
@@ -127,29 +127,29 @@ impl Cluster {
     }
 
     /// Sends every visible database to the home cell, in batches. Concurrent changes go through the outbox.
-    pub(crate) async fn tell_all(&self, term: Term) -> Result<(), Failure> {
+    pub(crate) async fn send_all_names(&self, term: Term) -> Result<(), Failure> {
         let mut after = LocalId::CATALOGUE;
         loop {
-            let notices = untold::notices_after(&*self.voter, after).await?;
+            let notices = outbox::notices_after(&*self.voter, after).await?;
             let Some(last) = notices.last() else {
                 return Ok(());
             };
             after = last.entry.id;
-            self.tell(term, notices).await?;
+            self.send_notices(term, notices).await?;
         }
     }
 
     /// Makes the registry agree with this cell, after either was restored. Returns names that several databases now have.
-    pub async fn tell_all_again(&self, term: Term) -> Result<Vec<String>, Failure> {
+    pub async fn resend_all_names(&self, term: Term) -> Result<Vec<String>, Failure> {
         let (change, mut except) = {
             let catalogue = self.catalogue()?;
             let claims = catalogue.unfinished().map(|entry| (entry.uuid, 1));
             (catalogue.changes().unwrap_or(0), Vec::from_iter(claims))
         };
-        self.tell_all(term).await?;
+        self.send_all_names(term).await?;
         let mut deletions = self.cell.deletions().await?;
         deletions.retain(|deletion| deletion.entry.is_visible());
-        for batch in deletions.chunks(untold::BATCH) {
+        for batch in deletions.chunks(outbox::BATCH) {
             let notices = batch.iter().map(|deletion| Notice {
                 entry: deletion.entry.clone(),
                 state: NameState::Deleted,
@@ -157,11 +157,11 @@ impl Cluster {
                 deleted_by: None,
                 generations: None,
             });
-            self.tell(term, notices.collect()).await?;
+            self.send_notices(term, notices.collect()).await?;
         }
         except.extend(moves::recently_given(&*self.voter).await?);
-        let sweep = Question::Sweep(Sweep { change, except });
-        self.ask_home(term, sweep, Deadline::after(SWEEP_WAIT))
+        let sweep = HomeRequest::Sweep(Sweep { change, except });
+        self.call_home(term, sweep, Deadline::after(SWEEP_WAIT))
             .await
     }
 }
