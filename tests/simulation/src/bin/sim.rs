@@ -156,14 +156,8 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
             let lines: Vec<_> = log.lines().collect();
             let shown = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n");
             writeln!(out, "{shown}\nVIOLATION, seed {seed}: {violation}")?;
-            let cells = if args.cells { " --cells" } else { "" };
-            let changes = if args.changes { " --changes" } else { "" };
-            let keys = if args.keys { " --keys" } else { "" };
-            writeln!(
-                out,
-                "replay: tidemark-sim --once --seed {seed}{cells}{changes}{keys} --disk-faults {}",
-                disk_faults.join(",")
-            )?;
+            let arguments = Vec::from_iter(command.get_args().map(|it| it.to_string_lossy()));
+            writeln!(out, "replay: tidemark-sim {}", arguments.join(" "))?;
             if !args.keep_going {
                 writeln!(out, "{total}")?;
                 return Ok(ExitCode::FAILURE);
